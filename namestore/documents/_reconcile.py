@@ -21,7 +21,7 @@ from namestore.reconcile._sweeps import catch_up, compare_all
 # Runs a coroutine where the store's driver works, and returns its result.
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
-# The first import writes each document once. The pool of boto3 has ten connections.
+# The first import writes each document once.
 _CALLS_AT_ONCE = 8
 
 
@@ -57,11 +57,10 @@ def heal(names: NameStore, stamps: Stamps, run: Run, record: Database, skipped: 
         if not compare_all(names, record.label, sources):
             return
         names.databases.report(record.label, record.identity, position=record.revision)
-    if store.keeps_position:
-        key = f"position.{record.label}.{record.identity}"
-        before = run(store.position(key))
-        if (position := catch_up(names, record, before, sources)) != before:
-            run(store.move_position(key, before, position))
+    key = f"position.{record.label}.{record.identity}"
+    before = run(store.position(key))
+    if (position := catch_up(names, record, before, sources)) != before:
+        run(store.move_position(key, before, position))
 
 
 class _Documents(RowSource):

@@ -23,7 +23,6 @@ def one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
 @pytest.fixture(scope="session")
 def both_languages(tmp_path_factory: pytest.TempPathFactory) -> Programs:
     """The worker in JavaScript uses the packed package, and the drivers from npm."""
-    packages = ("mongodb", "mongoose", "@aws-sdk/client-dynamodb")
-    project = project_with(tmp_path_factory.mktemp("worker"), *packages)
+    project = project_with(tmp_path_factory.mktemp("worker"), "mongodb", "mongoose")
     worker = shutil.copy(Path(__file__).with_name("worker.mjs"), project)
     return {**PYTHON, "javascript": ["node", "--no-warnings", worker]}

@@ -1,4 +1,4 @@
-"""Faults at every step of a sign-up, a rename, a deletion and a sweep, in any language and store.
+"""Faults at every step of a sign-up, a rename, a deletion and a sweep, in each language.
 
 A worker makes a change, and meets a fault at one step. Meanwhile, a worker in the other language
 sweeps, renames or deletes the document, and then competes for its names. No two documents may have
@@ -18,8 +18,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import uuid4
 
+from bson import ObjectId
+
 from namestore.localcluster import LocalCluster
-from tests.documents.stores import FIELDS, Document, Documents
+from tests.documents.stores import FIELDS, Document, MongoDocuments
 from tests.documents.workers import TIMEOUT_SECONDS, Job, Worker
 
 # The command that starts a worker, for each language.
@@ -27,9 +29,10 @@ Programs = Mapping[str, Sequence[object]]
 PYTHON: Programs = {"python": [sys.executable, Path(__file__).with_name("worker.py")]}
 
 # For each fault: the changes that it strikes at every step, and what others do meanwhile. `Reply`
-# explains the last three. A "first rename" is that of a document without a stamp. "half a rename"
-# stops before it settles its claims. So does "the rest of a rename", which a sweep has found.
-# "the same key" is a sweep, and then another sign-up with the worker's key.
+# explains "repeat", "lose" and "delay".
+# A "first rename" is that of a document without a stamp. "half a rename" stops before it settles
+# its claims. So does "the rest of a rename", which a sweep has found. "the same key" is a sweep,
+# and then another sign-up with the worker's key.
 _CHANGES = ("sign-up", "rename", "delete", "sweep")
 _ALL_CHANGES = (*_CHANGES, "refused sign-up", "first rename")
 FAULTS = {
@@ -48,9 +51,9 @@ FAULTS = {
     "repeat": [*product(_ALL_CHANGES, ["nothing"])],
     "lose": [*product(_CHANGES, ["nothing"])],
     "delay": [*product(_CHANGES, ["nothing"])],
+    # A pause that lasts until MongoDB has aborted the worker's transaction.
+    "expire": [*product(["sign-up"], ("sweep", "the same key", "nothing"))],
 }
-# "expire" is a pause that lasts until MongoDB has aborted the worker's transaction.
-MONGODB_FAULTS = FAULTS | {"expire": [*product(["sign-up"], ("sweep", "the same key", "nothing"))]}
 WRITES = ("insert", "update", "delete", "commit")
 # Drivers do not repeat these. "add" inserts the document.
 _IN_TRANSACTION = ("lock", "add")
@@ -84,8 +87,7 @@ class Tenant:
         self.errors: tuple[str, ...] = _REFUSALS
 
     def new_key(self) -> Document:
-        documents = self._world.documents
-        return {"tenant": self._tenant, documents.id_field: documents.new_id()}
+        return {"tenant": self._tenant, "_id": ObjectId()}
 
     def names(self, username: str | None, email: str | None = "") -> dict[str, str | None]:
         """Returns this tenant's form of names. By default, `email` equals `username`."""
@@ -155,8 +157,7 @@ class Tenant:
         return job.outcome == "done"
 
     def _owner(self, key: Document) -> str:
-        documents = self._world.documents
-        return f"{self.label}%2Fé%3A%25/{documents.spell(key[documents.id_field])}"
+        return f"{self.label}%2Fé%3A%25/oid:{key['_id']}"
 
 
 class _Run(Tenant):
@@ -213,9 +214,7 @@ class _Run(Tenant):
     def _act(self) -> None:
         key, other = self._key, self._other
         _, change, _, fault, meanwhile = self.scenario
-        may_hold_lock = (
-            self._world.documents.has_locks and "sign-up" in change and fault != "expire"
-        )
+        may_hold_lock = "sign-up" in change and fault != "expire"
         match meanwhile:
             case "sweep" if self.errors == _REFUSALS and not may_hold_lock:
                 self.sweep_once(other)
@@ -249,7 +248,7 @@ class _Run(Tenant):
         if (fault, meanwhile) == ("expire", "nothing"):
             assert has_succeeded, self._job.outcome
         names = self.sweep_once(self._other).get(self._owner(self._key))
-        if names and self._world.documents.has_locks:
+        if names:
             assert names["username"], "a sign-up has left its document"
         if meanwhile == "the same key" and has_succeeded:
             assert names == self.names("new")
@@ -264,7 +263,7 @@ class World:
     """A collection, a registry, and workers in each language."""
 
     def __init__(
-        self, documents: Documents, cluster: LocalCluster, programs: Programs, stack: ExitStack
+        self, documents: MongoDocuments, cluster: LocalCluster, programs: Programs, stack: ExitStack
     ) -> None:
         self.documents, self._programs, self._stack = documents, programs, stack
         self.registry = stack.enter_context(cluster.connect(timeout=TIMEOUT_SECONDS))
@@ -283,7 +282,7 @@ class World:
         role = language, fault if fault in ("kill", "pause") else ""
         if role not in self._workers:
             command = [*self._programs[language], json.dumps(self._settings)]
-            worker = Worker(command, self.documents.environment)
+            worker = Worker(command)
             self._workers[role] = self._stack.enter_context(worker)
         return self._workers[role]
 
@@ -407,7 +406,7 @@ class World:
 
 
 @contextmanager
-def world(documents: Documents, cluster: LocalCluster, programs: Programs) -> Iterator[World]:
+def world(documents: MongoDocuments, cluster: LocalCluster, programs: Programs) -> Iterator[World]:
     """Provides a world, and ends its workers."""
     with ExitStack() as stack:
         yield World(documents, cluster, programs, stack)

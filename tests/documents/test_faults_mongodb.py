@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from namestore.localcluster import LocalCluster
-from tests.documents.scenarios import MONGODB_FAULTS, Programs, World, world
+from tests.documents.scenarios import FAULTS, Programs, World, world
 from tests.documents.stores import MongoDocuments
 from tests.support.mongodb import ShardedCluster
 
@@ -22,12 +22,12 @@ def here(
         yield made
 
 
-@pytest.mark.parametrize("fault", MONGODB_FAULTS)
+@pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("language", ("python", "javascript"))
 def test_no_name_has_two_documents_and_one_sweep_repairs_the_registry(
     here: World, language: str, fault: str
 ) -> None:
-    here.run(here.scenarios(language, fault, MONGODB_FAULTS[fault]))
+    here.run(here.scenarios(language, fault, FAULTS[fault]))
 
 
 def test_both_languages_take_their_steps_in_random_order(here: World) -> None:

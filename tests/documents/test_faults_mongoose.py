@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from namestore.localcluster import LocalCluster
-from tests.documents.scenarios import MONGODB_FAULTS, PYTHON, Programs, World, world
+from tests.documents.scenarios import FAULTS, PYTHON, Programs, World, world
 from tests.documents.stores import MongoDocuments
 from tests.support.mongodb import ReplicaSet
 
@@ -25,7 +25,5 @@ def here(both_languages: Programs, mongodb: ReplicaSet, one_node: LocalCluster) 
 def test_no_name_has_two_documents_and_one_sweep_repairs_the_registry(
     here: World, fault: str
 ) -> None:
-    pairs = [
-        pair for pair in MONGODB_FAULTS[fault] if pair[0] != "sweep"
-    ]  # the plugin adds nothing to it
+    pairs = [pair for pair in FAULTS[fault] if pair[0] != "sweep"]  # the plugin adds nothing to it
     here.run(here.scenarios("mongoose", fault, pairs))

@@ -2,28 +2,18 @@
 // With the argument "mongoose", it signs up, renames and deletes through the plugin.
 
 import { createInterface } from "node:readline";
+import { BSON, MongoClient } from "mongodb";
 import { Client, DocumentExists, DocumentMissing, OutcomeUnknown, UniqueNames } from "namestore";
+import { mongodb } from "namestore/mongodb";
 
 const settings = JSON.parse(process.argv.at(-1));
 const { fields } = settings;
 const client = new Client(settings.urls, { timeoutMs: 1000 * settings.timeout_seconds });
-const { store, parse } = await connect();
+const shared = new MongoClient(settings.mongodb).db().collection(settings.collection);
+const store = mongodb(shared, { key: settings.key });
 const throughPlugin = process.argv[2] === "mongoose" && (await connectMongoose());
 const instances = new Map();
 const replies = new Map();
-
-async function connect() {
-  if (settings.mongodb) {
-    const { BSON, MongoClient } = await import("mongodb");
-    const { mongodb } = await import("namestore/mongodb");
-    const collection = new MongoClient(settings.mongodb).db().collection(settings.collection);
-    const parse = (line) => BSON.EJSON.parse(line, { relaxed: false });
-    return { store: mongodb(collection, { key: settings.key }), parse };
-  }
-  const { DynamoDB } = await import("@aws-sdk/client-dynamodb");
-  const { dynamodb } = await import("namestore/dynamodb");
-  return { store: dynamodb(new DynamoDB(), settings.dynamodb), parse: JSON.parse };
-}
 
 /** Returns a function that makes the calls of one job, whose driver asks before each request. */
 async function connectMongoose() {
@@ -67,7 +57,8 @@ async function connectMongoose() {
 
 /** Returns a client that reports nothing, so that many labels can share a collection. */
 function unbound(claims) {
-  const report = async () => ({ replaced: [] });
+  // Healing could hide a fault, and a sweep does not heal while the registry is closed.
+  const report = async () => ({ replaced: [], isClosed: true });
   return { claims, databases: { report }, policy: async () => null };
 }
 
@@ -79,10 +70,8 @@ function usersOf(database) {
 }
 
 /** Many tenants share the collection, so each declares no fields. */
-function forTenant(database, shared, claims) {
-  const client = unbound(claims);
-  const store = { ...shared, positions: undefined }; // healing could hide a fault
-  return new UniqueNames({ client, store, database, fields });
+function forTenant(database, store, claims) {
+  return new UniqueNames({ client: unbound(claims), store, database, fields });
 }
 
 async function run({ job, database, call, names, stepwise }, key) {
@@ -116,21 +105,19 @@ async function run({ job, database, call, names, stepwise }, key) {
   claims.claimAll = (...args) => step("claim", () => client.claims.claimAll(...args), unknown);
   // The test chooses its moment: the fault "delay" sends it after the sign-up's answer.
   claims.settleSoon = (label, committed, identity) => claims.settle(label, { committed, identity });
-  const stepped = stepping(store, ["origin", "read", "insert", "update", "delete"], reset);
+  const stepped = stepping(store, ["origin", "read", "update", "delete"], reset);
   const { transactions } = store;
-  if (transactions) {
-    stepped.insert = (document, guarded, lock) =>
-      step(lock ? "add" : "insert", () => store.insert(document, guarded, lock), reset);
-    stepped.transactions = {
-      ...transactions,
-      hasEnded: (id) => step("try the lock", () => transactions.hasEnded(id), reset),
-      async lock(ids) {
-        const lock = await step("lock", () => transactions.lock(ids), reset);
-        let commit; // it ends the session, so only the driver can repeat it
-        return { ...lock, commit: () => step("commit", () => (commit ??= lock.commit()), reset) };
-      },
-    };
-  }
+  stepped.insert = (document, guarded, lock) =>
+    step(lock ? "add" : "insert", () => store.insert(document, guarded, lock), reset);
+  stepped.transactions = {
+    ...transactions,
+    hasEnded: (id) => step("try the lock", () => transactions.hasEnded(id), reset),
+    async lock(ids) {
+      const lock = await step("lock", () => transactions.lock(ids), reset);
+      let commit; // it ends the session, so only the driver can repeat it
+      return { ...lock, commit: () => step("commit", () => (commit ??= lock.commit()), reset) };
+    },
+  };
   let users;
   if (!stepwise) users = usersOf(database);
   else if (throughPlugin) users = throughPlugin(database, claims, (...two) => step(...two, reset));
@@ -156,6 +143,6 @@ console.warn = () => {};
 for await (const line of createInterface({ input: process.stdin })) {
   const message = JSON.parse(line);
   if (message.reply) replies.get(message.job)(message.reply);
-  else run(message, parse(line).key);
+  else run(message, BSON.EJSON.parse(line, { relaxed: false }).key);
 }
 process.exit();

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import io
 import json
-import os
 import signal
 import subprocess
 import threading
@@ -62,10 +61,9 @@ class Job:
 class Worker:
     """A running process. Threads can share it."""
 
-    def __init__(self, command: Sequence[object], environment: Mapping[str, str]) -> None:
+    def __init__(self, command: Sequence[object]) -> None:
         self._process = subprocess.Popen(
             [str(word) for word in command],
-            env={**os.environ, **environment},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             bufsize=0,

@@ -244,7 +244,7 @@ def test_examples_pass_a_strict_type_checker_and_mistakes_do_not(tmp_path: Path)
             name = f"{page.stem.replace('-', '_')}_{number}.py"
             (tmp_path / name).write_text("\n".join((APPLICATION, *program)))
     settings = f"[mypy]\ncache_dir = {README.parent}/.mypy_cache/examples\n"
-    settings += "[mypy-boto3,beanie,mongoengine]\nignore_missing_imports = True"
+    settings += "[mypy-beanie,mongoengine]\nignore_missing_imports = True"
     (tmp_path / "mypy.ini").write_text(settings)
     signature = "def sign_up(names: NameStore, username: str, account: str) -> str: ..."
     (tmp_path / "accounts.pyi").write_text(f"from namestore import NameStore\n{signature}\n")

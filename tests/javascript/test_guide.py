@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.full]
 GUIDE = Guide("javascript.md")
 GUIDE.files |= Guide("life-of-an-account.md").files
 # Only the rights that the guide names.
-RIGHTS = ("register:user:", "change:user:", "read:user:", "claim:edge-users:")
+RIGHTS = ("register:user:", "change:user:", "read:user:")
 
 WORKERD = """
 using Workerd = import "/workerd/workerd.capnp";
@@ -45,24 +45,13 @@ const config :Workerd.Config = (
   sockets = [(name = "http", address = "%(address)s", http = (), service = "main")],
 );
 """
-# workerd has no Cron Triggers.
-ENTRY = """
-import worker from "./worker.mjs";
-export default {
-  fetch: async (request) =>
-    request.method === "GET" ? Response.json(await worker.scheduled()) : worker.fetch(request),
-};
-"""
 TYPED = """
-import { DynamoDB } from "@aws-sdk/client-dynamodb";
 import { MongoClient } from "mongodb";
 import { Client, slug, UniqueNames } from "namestore";
-import { dynamodb } from "namestore/dynamodb";
 import { mongodb } from "namestore/mongodb";
 
 const client = new Client("http://127.0.0.1:7301", { fetch });
 const store = mongodb(new MongoClient("").db().collection<{ _id: string }>("users"));
-dynamodb(new DynamoDB(), "users");
 const users = new UniqueNames({ client, store, database: "eu", fields: { username: "user" } });
 const { username, age } = await users.create({ username: "alice", age: 3 });
 export const typed: [string, number] = [username, age];
@@ -83,7 +72,6 @@ await client.release("user:alice", {});
 # Cloudflare's tools generate this from the settings of a Worker.
 CLOUDFLARE = """declare module "cloudflare:workers" {
   export const env: Record<string, string>;
-  export function waitUntil(promise: Promise<unknown>): void;
 }"""
 OLDER = """
 import type { Client } from "namestore";
@@ -94,7 +82,7 @@ export const client: Client = new TestRegistry();
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Path:
-    packages = ("mongodb", "@aws-sdk/client-dynamodb", "@types/node@20", "esbuild", "workerd")
+    packages = ("mongodb", "@types/node@20", "esbuild", "workerd")
     tools = ("jest", "@types/jest", "publint", "@arethetypeswrong/cli")
     project = npm_project(tmp_path_factory.mktemp("project"), *packages, *tools)
     GUIDE.write(project)
@@ -182,19 +170,10 @@ def test_the_linters_for_packages_find_nothing(project: Path, tool: str) -> None
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_sign_ups_in_workerd(
-    project: Path, dynamodb: Any, authority: Authority, tmp_path: Path
-) -> None:
-    table = dynamodb.resource.create_table(
-        TableName="users",
-        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
-        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
-        BillingMode="PAY_PER_REQUEST",
-    )
+def test_the_client_in_workerd(project: Path, authority: Authority, tmp_path: Path) -> None:
     programs, address = project / "node_modules" / ".bin", closed_port()
-    (project / "entry.mjs").write_text(ENTRY)
     options = ("--format=esm", "--conditions=workerd,worker,browser", "--external:cloudflare:*")
-    bundle = (programs / "esbuild", "entry.mjs", "--bundle", "--outfile=bundle.js", *options)
+    bundle = (programs / "esbuild", "worker.mjs", "--bundle", "--outfile=bundle.js", *options)
     assert run_program(*bundle, cwd=project).returncode == 0
 
     with (
@@ -205,9 +184,7 @@ def test_sign_ups_in_workerd(
     ):
         names.put_namespace("user", PRESETS["username"])
         alive = node.http.replace("127.0.0.1", "localhost")
-        variables = dynamodb.environment | {
-            "AWS_REGION": "us-east-1",
-            "AWS_ENDPOINT_URL": dynamodb.url,
+        variables = {
             "NAMESTORE_URLS": f"https://{closed_port()},{alive}",
             "NAMESTORE_TOKEN": "app-token",
         }
@@ -229,22 +206,11 @@ def test_sign_ups_in_workerd(
                 eventually(listens, "workerd listens", 60)
                 with ThreadPoolExecutor(4) as threads:
                     answers = [*threads.map(sign_up, ("alice", "Alice", "ALICE", "alicE"))]
-                (item,) = table.scan()["Items"]
                 answers.sort(key=lambda each: each.status_code)
+                (record,) = names.list("user:")
                 assert [each.json() for each in answers] == [
-                    {"id": item["id"], "username": item["username"]},
+                    {"owner": record.owner, "name": record.display_name},
                     *[{"username": "This name is already taken."}] * 3,
-                ]
-                eventually(lambda: not names.claims.list(), "waitUntil has settled the sign-up")
-                identity = item["namestore_stamp"].partition(".")[0]
-                names.claims.claim(
-                    f"{identity}.0", "edge-users", "gone", names=["user:bobby"], identity=identity
-                )
-                swept = httpx.get(f"http://{address}", timeout=60).json()
-                assert swept == {"committed": 0, "rolledBack": 1, "open": 0}
-                assert [(r.name, r.owner) for r in names.list("user:")] == [
-                    ("user:alice", item["id"])
                 ]
             finally:
                 workerd.terminate()
-                table.delete()  # another guide has the same table

@@ -20,7 +20,7 @@ from namestore._config import CallersConfig, TokenConfig
 from namestore.client.slugs import slug_candidates
 from tests.support.certificates import Authority
 from tests.support.cluster import running_cluster
-from tests.support.javascript import PACKAGE, npm, npm_project, packed, project_with
+from tests.support.javascript import PACKAGE, npm, npm_project, packed
 from tests.support.mongodb import Mongod, ShardedCluster
 from tests.support.programs import run_program
 from tests.support.served_node import served_node
@@ -244,13 +244,6 @@ def test_unsafe_ways_to_use_mongodb_are_refused(sharded_mongodb: ShardedCluster)
     by_region = sharded_mongodb.new_collection({"region": 1})
     assert 'set key: ["region","_id"]' in error_of(sharded_mongodb.url, by_region)
     assert "ConfigError: two" in error_of(sharded_mongodb.url, sharded_mongodb.new_twins(), READ)
-
-
-def test_documents_in_dynamodb(nodes: dict[str, Any], dynamodb: Any, tmp_path: Path) -> None:
-    project = project_with(tmp_path, "@aws-sdk/client-dynamodb")
-    shutil.copytree(PACKAGE / "test", project / "test")
-    variables = dynamodb.environment | {"MONGODB_URL": ""}
-    run_tests("documents.test.mjs", project, NODES=json.dumps(nodes), **variables)
 
 
 @pytest.mark.cluster

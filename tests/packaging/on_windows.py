@@ -79,9 +79,7 @@ def test_an_export_replaces_a_file(
     assert file.read_bytes() == "user:zoé\n".encode()
 
 
-@pytest.mark.parametrize(
-    "module", ("certificates", "contrib.dynamodb", "contrib.mongodb", "documents", "protect.rows")
-)
+@pytest.mark.parametrize("module", ("certificates", "contrib.mongodb", "documents", "protect.rows"))
 def test_a_module_for_applications_can_be_imported(module: str) -> None:
     import_module(f"namestore.{module}")
 

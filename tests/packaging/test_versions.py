@@ -18,7 +18,6 @@ from tests.support.wheel import ROOT
 
 # One test for each extra, which uses most of what the layer needs from its package.
 TESTS = (
-    "tests/documents/test_stores.py::test_all_reads_of_dynamodb_are_consistent",
     "tests/documents/test_stores.py::test_the_owner_is_the_key_as_it_is_stored",
     (
         "tests/applications/test_sqlalchemy.py::test_the_registry_follows_a_row_through_its_life"
@@ -27,7 +26,6 @@ TESTS = (
 )
 # For each extra: the attribute with its package's version, and a release that is too old.
 TOO_OLD = {
-    "dynamodb": ("boto3.__version__", "1.27.1"),
     "mongodb": ("pymongo.version", "4.8.0"),
     "sqlalchemy": ("sqlalchemy.__version__", "2.0.40"),
 }
@@ -44,8 +42,7 @@ def test_an_extra_has_the_bound_that_its_layer_enforces(extra: str) -> None:
 def test_the_layers_work_on_their_oldest_versions(tmp_path: Path) -> None:
     folder = tmp_path / "packages"
     pip = sys.executable, "-m", "pip", "install", "--no-compile", "--no-deps", "--target", folder
-    # boto3 needs the botocore and the s3transfer of its time. The other dependencies can be new.
-    oldest = *map("==".join, OLDEST.values()), "botocore==1.31.85", "s3transfer==0.6.2"
+    oldest = map("==".join, OLDEST.values())
     result = run_program(*pip, *oldest, timeout=250)
     assert result.returncode == 0, result.stderr
 

@@ -2,10 +2,12 @@
 
 Writers sign up, rename and delete documents, while sweepers run for ever. No process is ever forced
 to take a step, so crashes, pauses and late settles are all included. The registry has no
-hold-back, which is the harder case. A document whose sign-up has not ended can be removed at any
-time, and its key can then be used again.
+hold-back, which is the harder case.
 
-`LockModel` has MongoDB's sign-up: a transaction over two shards, whose primaries can change.
+A sign-up is a transaction, with its lock on one shard and its document on another. Its writer's
+step is the state of the transaction. Until the commit is decided, a timeout or a new primary can
+abort it, without the writer's knowledge. Afterwards, the shards commit in any order. A former
+primary has none of its successor's locks, and gets no majority.
 
 The protocol keeps its promises in all states, and breaks one as soon as any rule is dropped.
 """
@@ -23,7 +25,6 @@ import pytest
 
 
 class Rule(Enum):
-    CREATE_THE_DOCUMENT_BEFORE_CLAIMING = auto()
     READ_THE_STAMP_BEFORE_CLAIMING = auto()
     WRITE_ONLY_IF_THE_STAMP_IS_UNCHANGED = auto()
     A_WRITER_SETTLES_THE_STAMP_BEFORE_REPLACING_IT = auto()
@@ -39,9 +40,6 @@ class Rule(Enum):
     LEAVE_STAMPS_WITH_ANOTHER_IDENTITY_ALONE = auto()
     NEVER_USE_A_DELETED_KEY_AGAIN = auto()
     OTHER_WRITES_LEAVE_THE_NAME_AND_THE_STAMP_ALONE = auto()
-
-
-class LockRule(Enum):
     LOCK_BEFORE_CLAIMING = auto()
     AN_ID_BELONGS_TO_ONE_TRANSACTION = auto()
     A_FAILED_COMMIT_PROVES_NOTHING = auto()
@@ -99,7 +97,6 @@ FENCE, OLD_FENCE = 100, 101
 class Document(NamedTuple):
     name: str
     stamp: Stamp
-    is_unfinished: bool = False
 
 
 class Mark(NamedTuple):
@@ -136,6 +133,9 @@ class State(NamedTuple):
 
 
 DONE = Process("done")
+# The steps of a sign-up at which its transaction holds the lock, and at which it is prepared.
+HOLDS_LOCK = ("locked", "claimed", "decided", "only the document is committed")
+IS_PREPARED = ("decided", "only the lock is committed")
 
 
 # -- the registry ---------------------------------------------------------------------------------
@@ -192,23 +192,67 @@ def keys_after(name: Name, marks: Iterable[Mark]) -> frozenset[int]:
 class Model:
     """The steps that are possible in a scenario, without one rule."""
 
-    def __init__(self, scenario: Scenario, dropped: Rule | LockRule | None) -> None:
+    def __init__(self, scenario: Scenario, dropped: Rule | None) -> None:
         self.scenario = scenario
         self.dropped = dropped
 
     def write(self, s: State, who: int, p: Process) -> Iterator[tuple[State, Process]]:
+        """Each step belongs to only one of these."""
+        yield from self.sign_up(s, who, p)
+        yield from self.commit_sign_up(s, who, p)
+        yield from self.change(s, who, p)
+
+    def sign_up(self, s: State, who: int, p: Process) -> Iterator[tuple[State, Process]]:
+        key, wanted = self.scenario.writers[who]
+        if p.step == "begin":
+            is_late = self.dropped is Rule.LOCK_BEFORE_CLAIMING
+            if self.is_free(s, key) and wanted != GONE:
+                yield s, Process("not locked" if is_late else "locked", key)
+        elif p.step in ("locked", "not locked", "aborted early"):
+            after = {"locked": "claimed", "not locked": "lock", "aborted early": "aborted"}[p.step]
+            granted = claim(s, who, key, wanted, "")
+            yield (granted, Process(after, key)) if granted else (s, DONE)
+            yield s, Process("aborted early", key)
+        elif p.step == "lock":
+            yield s, Process("claimed", key)
+        elif p.step == "claimed":
+            yield s, Process("aborted", key)
+            if self.is_free(s, key) and not is_prepared(s, key):
+                yield s, Process("decided", key)
+        elif p.step == "aborted":
+            yield settle(s, who, False), DONE
+            if self.dropped is Rule.AN_ID_BELONGS_TO_ONE_TRANSACTION:
+                yield s, Process("lock", key)
+
+    def is_free(self, s: State, key: int) -> bool:
+        """Whether a sign-up may use a key."""
+        if s.documents[key] == GONE:
+            return self.dropped is Rule.NEVER_USE_A_DELETED_KEY_AGAIN
+        return s.documents[key] == NEW
+
+    def commit_sign_up(self, s: State, who: int, p: Process) -> Iterator[tuple[State, Process]]:
+        if p.step == "decided":
+            yield s, p._replace(step="only the lock is committed")
+            yield self.inserted(s, who), p._replace(step="only the document is committed")
+            if self.dropped is Rule.A_FAILED_COMMIT_PROVES_NOTHING:
+                yield settle(s, who, False), p
+        elif p.step == "only the lock is committed":
+            yield self.inserted(s, who), Process("commit")
+        elif p.step == "only the document is committed":
+            yield s, Process("commit")
+
+    def inserted(self, s: State, who: int) -> State:
+        key, wanted = self.scenario.writers[who]
+        return storing(s, key, Document(wanted, who))
+
+    def change(self, s: State, who: int, p: Process) -> Iterator[tuple[State, Process]]:
+        """A rename or a deletion, and the settle that also ends a sign-up."""
         key, wanted = self.scenario.writers[who]
         document = s.documents[key]
         exists = isinstance(document, Document)
         if p.step == "begin":
             if exists and document.name != wanted:
                 yield s, Process("settle the stamp", key, document)
-            elif document == NEW and self.dropped is Rule.CREATE_THE_DOCUMENT_BEFORE_CLAIMING:
-                yield s, Process("claim", key)
-            elif document == NEW or (
-                not exists and self.dropped is Rule.NEVER_USE_A_DELETED_KEY_AGAIN
-            ):
-                yield storing(s, key, Document("", FENCE, is_unfinished=True)), p
         elif p.step == "settle the stamp":
             skips = self.dropped is Rule.A_WRITER_SETTLES_THE_STAMP_BEFORE_REPLACING_IT
             yield s if skips else settle(s, p.seen.stamp, True), p._replace(step="claim")
@@ -222,8 +266,7 @@ class Model:
             yield s, Process("write", key, document)
         elif p.step == "write":
             is_blind = self.dropped is Rule.WRITE_ONLY_IF_THE_STAMP_IS_UNCHANGED
-            creates = document == NEW and self.dropped is Rule.CREATE_THE_DOCUMENT_BEFORE_CLAIMING
-            if creates or (exists and (is_blind or document.stamp == p.seen.stamp)):
+            if exists and (is_blind or document.stamp == p.seen.stamp):
                 s = storing(s, key, GONE if wanted == GONE else Document(wanted, who))
                 yield s, Process("commit")
             # Also after a success, since drivers repeat writes. The writer then acts as a sweeper.
@@ -234,10 +277,30 @@ class Model:
 
     def sweep(self, s: State, p: Process) -> Iterator[tuple[State, Process]]:
         if p.claim is None:
-            for each in list_claims(s):
-                yield s, Process("read", claim=each)
+            yield from self.begin_sweep(s)
             return
         yield s, Process()  # it dies, and another one starts
+        if p.step.startswith("lock"):
+            asks_former_primary = self.dropped is Rule.COMMIT_THE_LOCK_WITH_A_MAJORITY
+            if asks_former_primary or s.writers[p.claim.claim].step not in HOLDS_LOCK:
+                yield s, p._replace(step="read" if p.step == "lock" else "roll back")
+        elif p.step == "read" and is_prepared(s, p.claim.key):
+            if self.dropped is Rule.READS_WAIT_FOR_PREPARED_TRANSACTIONS:
+                yield s, p._replace(step="roll back")
+        else:
+            yield from self.decide(s, p)
+
+    def begin_sweep(self, s: State) -> Iterator[tuple[State, Process]]:
+        for each in list_claims(s):
+            document = s.documents[each.key]
+            if getattr(document, "stamp", None) == each.claim:
+                yield s, Process("commit", claim=each)
+            elif document == NEW and self.dropped is Rule.READ_AFTER_TAKING_THE_LOCK:
+                yield s, Process("lock and roll back", claim=each)
+            locks = self.dropped is not Rule.TAKE_THE_LOCK_BEFORE_ROLLING_BACK
+            yield s, Process("lock" if locks and each.takes else "read", claim=each)
+
+    def decide(self, s: State, p: Process) -> Iterator[tuple[State, Process]]:
         document = s.documents[p.claim.key]
         exists = isinstance(document, Document)
         commit, roll_back = Process("commit", claim=p.claim), Process("roll back", claim=p.claim)
@@ -272,9 +335,6 @@ class Model:
 
     def others(self, s: State) -> Iterator[State]:
         """What happens beside the writers and sweepers of this collection."""
-        for key, document in enumerate(s.documents):
-            if isinstance(document, Document) and document.is_unfinished:
-                yield storing(s, key, NEW)
         if self.dropped is Rule.LEAVE_CLAIMS_WITH_ANOTHER_IDENTITY_ALONE:
             for each in list_claims(s):  # a sweep in an empty collection
                 yield settle(s, each.claim, self.commits_without_document(each))
@@ -336,80 +396,8 @@ class Model:
             todo += new
 
 
-class LockModel(Model):
-    """A sign-up is a transaction, with its lock on one shard and its document on another.
-
-    Its writer's step is the state of the transaction. Until the commit is decided, a timeout or a
-    new primary can abort it, without the writer's knowledge. Afterwards, the shards commit in any
-    order. A former primary has none of its successor's locks, and gets no majority.
-    """
-
-    HOLDS_LOCK = ("locked", "claimed", "decided", "only the document is committed")
-    IS_PREPARED = ("decided", "only the lock is committed")
-
-    def write(self, s: State, who: int, p: Process) -> Iterator[tuple[State, Process]]:
-        key, wanted = self.scenario.writers[who]
-        if p.step == "begin" and s.documents[key] == NEW:
-            is_late = self.dropped is LockRule.LOCK_BEFORE_CLAIMING
-            if wanted != GONE:
-                yield s, Process("not locked" if is_late else "locked", key)
-        elif p.step in ("locked", "not locked", "aborted early"):
-            after = {"locked": "claimed", "not locked": "lock", "aborted early": "aborted"}[p.step]
-            granted = claim(s, who, key, wanted, "")
-            yield (granted, Process(after, key)) if granted else (s, DONE)
-            yield s, Process("aborted early", key)
-        elif p.step == "lock":
-            yield s, Process("claimed", key)
-        elif p.step == "claimed":
-            yield s, Process("aborted", key)
-            if s.documents[key] == NEW and not self.is_prepared(s, key):
-                yield s, Process("decided", key)
-        elif p.step == "aborted":
-            yield settle(s, who, False), DONE
-            if self.dropped is LockRule.AN_ID_BELONGS_TO_ONE_TRANSACTION:
-                yield s, Process("lock", key)
-        else:
-            yield from self.commit(s, who, p)
-            yield from super().write(s, who, p)
-
-    def commit(self, s: State, who: int, p: Process) -> Iterator[tuple[State, Process]]:
-        if p.step == "decided":
-            yield s, p._replace(step="only the lock is committed")
-            yield self.inserted(s, who), p._replace(step="only the document is committed")
-            if self.dropped is LockRule.A_FAILED_COMMIT_PROVES_NOTHING:
-                yield settle(s, who, False), p
-        elif p.step == "only the lock is committed":
-            yield self.inserted(s, who), Process("commit")
-        elif p.step == "only the document is committed":
-            yield s, Process("commit")
-
-    def sweep(self, s: State, p: Process) -> Iterator[tuple[State, Process]]:
-        if p.claim is None:
-            for each in list_claims(s):
-                document = s.documents[each.key]
-                if getattr(document, "stamp", None) == each.claim:
-                    yield s, Process("commit", claim=each)
-                elif document == NEW and self.dropped is LockRule.READ_AFTER_TAKING_THE_LOCK:
-                    yield s, Process("lock and roll back", claim=each)
-                locks = self.dropped is not LockRule.TAKE_THE_LOCK_BEFORE_ROLLING_BACK
-                yield s, Process("lock" if locks and each.takes else "read", claim=each)
-        elif p.step.startswith("lock"):
-            yield s, Process()
-            asks_former_primary = self.dropped is LockRule.COMMIT_THE_LOCK_WITH_A_MAJORITY
-            if asks_former_primary or s.writers[p.claim.claim].step not in self.HOLDS_LOCK:
-                yield s, p._replace(step="read" if p.step == "lock" else "roll back")
-        elif p.step == "read" and self.is_prepared(s, p.claim.key):
-            waits = self.dropped is not LockRule.READS_WAIT_FOR_PREPARED_TRANSACTIONS
-            yield s, Process() if waits else p._replace(step="roll back")
-        else:
-            yield from super().sweep(s, p)
-
-    def is_prepared(self, s: State, key: int) -> bool:
-        return any(each.key == key and each.step in self.IS_PREPARED for each in s.writers)
-
-    def inserted(self, s: State, who: int) -> State:
-        key, wanted = self.scenario.writers[who]
-        return storing(s, key, Document(wanted, who))
+def is_prepared(s: State, key: int) -> bool:
+    return any(each.key == key and each.step in IS_PREPARED for each in s.writers)
 
 
 def put(values: tuple[Any, ...], place: int, value: object) -> tuple[Any, ...]:
@@ -445,22 +433,3 @@ def test_no_two_documents_share_a_name_and_one_sweep_makes_the_registry_equal(
 def test_every_rule_is_needed(rule: Rule) -> None:
     searches = (Model(scenario, rule).violations() for scenario in SCENARIOS.values())
     assert any(map(any, zip_longest(*searches)))  # side by side, since most scenarios have none
-
-
-SIGN_UPS = {name: each for name, each in SCENARIOS.items() if NEW in each.documents}
-
-
-@pytest.mark.parametrize(
-    "scenario",
-    [
-        pytest.param(name, marks=[pytest.mark.full] if len(each.writers) > 2 else [])
-        for name, each in SIGN_UPS.items()
-    ],
-)
-def test_sign_ups_in_transactions_keep_the_same_promises(scenario: str) -> None:
-    assert next(filter(None, LockModel(SIGN_UPS[scenario], None).violations()), None) is None
-
-
-@pytest.mark.parametrize("rule", LockRule, ids=lambda rule: rule.name.lower())
-def test_every_rule_for_locks_is_needed(rule: LockRule) -> None:
-    assert any(LockModel(SIGN_UPS["two sign-ups"], rule).violations())

@@ -8,11 +8,11 @@ import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { type NameField, valueAt } from "./fields.js";
 import { hex, keyFrom, keyOf, ownerOf } from "./keys.js";
 import type { Label } from "./label.js";
-import { type Document, type Key, type Origin, SIGN_UP, STAMP, type Store } from "./store.js";
+import { type Document, type Key, type Origin, STAMP, type Store } from "./store.js";
 
 const IDENTITY_DIGITS = 12;
 const ID = "[0-9a-f]{12}\\.[0-9a-f]{32}";
-const STAMP_FORM = new RegExp(`^(?:(${SIGN_UP}\\d+:[0-9a-f]+) )?(${ID}(?: ${ID})*)$|^$`);
+const STAMP_FORM = new RegExp(`^(${ID}( ${ID})*)?$`);
 
 /** A document as it was read. */
 export interface Snapshot {
@@ -21,8 +21,6 @@ export interface Snapshot {
   stamp: string | null;
   /** The ids in the stamp. */
   ids: string[];
-  /** The mark of a sign-up that has not ended. Null: there is none, or the document has names. */
-  signUp: string | null;
   /** The names, scopes and titles, by their dotted paths. */
   values: Document;
 }
@@ -65,14 +63,9 @@ export class Collection {
     await this.label.announce((await this.known()).identity);
   }
 
-  /** Returns the id for a claim. */
+  /** Returns the id for a claim or a fence. */
   async newId(): Promise<string> {
     return `${(await this.known()).identity}.${randomDigits()}`;
-  }
-
-  /** Returns a stamp that no claim has. It keeps the mark of a sign-up. */
-  async newFence(signUp: string | null): Promise<string> {
-    return `${signUp ? `${signUp} ` : ""}${await this.newId()}`;
   }
 
   /** Returns whether an id is one of this collection. A successor inherits all ids. */
@@ -137,28 +130,25 @@ export class Collection {
 
   async snapshot(document: Document): Promise<Snapshot> {
     const { identity, key: fields } = await this.known();
-    const key = keyOf(fields, document); // as the store has it, because a store may ignore case
+    const key = keyOf(fields, document); // as it is stored, because a collation may ignore case
     const owner = ownerOf(key);
     const stamp = (document[STAMP] ?? null) as string | null;
-    const parts = typeof (stamp ?? "") === "string" && STAMP_FORM.exec(stamp ?? "");
-    if (!parts) {
+    if (stamp !== null && (typeof stamp !== "string" || !STAMP_FORM.test(stamp))) {
       throw new ConfigError(
         `the document ${owner} has a damaged ${STAMP}; remove that field and any copy of it in ` +
           "namestore_copy, sweep, and reconcile with fix",
       );
     }
-    const ids = parts[2]?.split(" ") ?? [];
+    const ids = stamp ? stamp.split(" ") : [];
     if (!ids.every((id) => this.owns(id, identity))) {
       await this.confirm(ids, `the stamp of the document ${owner}`);
     }
-    const values = this.valuesOf(document);
-    const signUp = this.fields.some(({ path }) => values[path]) ? null : (parts[1] ?? null);
-    return { key, owner, stamp, ids, signUp, values };
+    return { key, owner, stamp, ids, values: this.valuesOf(document) };
   }
 
   /** Replaces the stamp if it is unchanged, so that no earlier writer can write. */
-  async fence({ key, stamp, signUp }: Snapshot): Promise<boolean> {
-    return this.store.update(key, stamp, { [STAMP]: await this.newFence(signUp) });
+  async fence({ key, stamp }: Snapshot): Promise<boolean> {
+    return this.store.update(key, stamp, { [STAMP]: await this.newId() });
   }
 
   /** Whole fields of the top level, so that a list on a path is seen. */
@@ -166,16 +156,6 @@ export class Collection {
     const tops = this.paths.map((path) => path.replace(/\..*/, ""));
     return [...new Set([...(await this.known()).key, ...tops, STAMP])];
   }
-}
-
-/** Returns the mark for a sign-up that begins now. */
-export function newSignUp(): string {
-  return `${SIGN_UP}${Date.now()}:${randomDigits()}`;
-}
-
-/** Returns whether a document's sign-up has not ended after this time. */
-export function isAbandoned({ signUp }: Snapshot, afterMs: number): boolean {
-  return signUp !== null && Math.max(Date.now() - Number(signUp.split(":")[1]), 0) >= afterMs;
 }
 
 function randomDigits(): string {

@@ -1,31 +1,22 @@
 /** `UniqueNames`: checks what an application asks for, and hands it to the protocol. */
 
 import type { Client, NameOptions } from "./client.js";
-import { Collection, newSignUp, type Snapshot } from "./collection.js";
+import { Collection, type Snapshot } from "./collection.js";
 import {
   ConfigError,
-  DocumentBusy,
   InvalidRequest,
   OutcomeUnknown,
   RegistryUnavailable,
   Unavailable,
 } from "./errors.js";
 import { isPlain, matches, NameField, need, type Scoped, type Slug, withValue } from "./fields.js";
-import { keyOf, ownerOf, textOf } from "./keys.js";
+import { textOf } from "./keys.js";
 import { Label } from "./label.js";
 import { heal, type ReconcileOptions, reconcile } from "./reconcile.js";
 import type { Report } from "./report.js";
 import { slugCandidates } from "./slugs.js";
-import {
-  type Change,
-  documentExists,
-  GRACE_MS,
-  type Plan,
-  rowsOf,
-  Stamps,
-  type Swept,
-} from "./stamps.js";
-import { type Document, type Guarded, type Key, STAMP, type Store } from "./store.js";
+import { type Change, GRACE_MS, type Plan, rowsOf, Stamps, type Swept } from "./stamps.js";
+import type { Document, Store } from "./store.js";
 import { watchedBy } from "./testing/watched.js";
 import { checkKeys } from "./transport.js";
 
@@ -36,7 +27,7 @@ type Values<Field extends string, Other extends string> = {
 
 export interface UniqueNamesOptions<Field extends string, Other extends string = never> {
   client: Client;
-  /** The collection: see `namestore/mongodb` and `namestore/dynamodb`. */
+  /** The collection: see `namestore/mongodb`. */
   store: Store;
   /** The collection's own name, for good, such as `eu-users`: 1 to 64 of A-Z a-z 0-9 . _ - */
   database: string;
@@ -86,7 +77,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     const watched = watchedBy.get(client);
     if (!watched) return;
     watched.set(database, this.#collection);
-    store.useForTests?.();
+    store.useForTests();
   }
 
   /**
@@ -124,34 +115,18 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     }
 
     const plan = (now: Snapshot) => this.#plan(now, wanted);
-    const withNames = (stored: Document, written: Document) => {
-      const add = (all: Document, field: NameField) =>
-        withValue(all, field.path, field.labelIn(written));
-      return this.fields.reduce(add, stored) as Given & Record<Field, string | null>;
-    };
     const { store } = this.#collection;
     const { transactions } = store;
     const { write = store.insert.bind(store), ...flags } = options;
     // An insert would create a collection that was dropped or renamed.
     const { text } = await this.#collection.known();
-    if (transactions && !(await transactions.hasOrigin(text))) await this.#collection.identify();
+    if (!(await transactions.hasOrigin(text))) await this.#collection.identify();
     if (!this.#hasCheckedStore) await this.#checkStore();
     await translated(this.#collection.bind());
-    if (transactions) {
-      const stored = transactions.withKey(rest);
-      const signUp = this.#stamps.signUp(transactions, stored, plan, { ...flags, write });
-      return withNames(stored, await translated(signUp));
-    }
-
-    const hasNames = Object.values(wanted).some((each) => each !== null);
-    const { stored, inserted } = await this.#insert(rest, hasNames ? newSignUp() : null, write);
-    try {
-      const change = this.#stamps.change(inserted.key, plan, { ...flags, inserted });
-      return withNames(stored, await translated(change));
-    } catch (error) {
-      await this.#discard(inserted.key, inserted.signUp);
-      throw error;
-    }
+    let stored = transactions.withKey(rest);
+    const names = await translated(this.#stamps.signUp(stored, plan, { ...flags, write }));
+    for (const field of this.fields) stored = withValue(stored, field.path, field.labelIn(names));
+    return stored as Given & Record<Field, string | null>;
   }
 
   /**
@@ -164,7 +139,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    *   same write. It is called until it returns true, also if no name changes. It returns false
    *   only if the stamp differs and it has not written. It throws to give up.
    * @throws {NameRefused} A name is taken or invalid. Show `message` to your user at `field`.
-   * @throws {DocumentMissing} The key has no document, or its sign-up has not ended.
+   * @throws {DocumentMissing} The key has no document.
    */
   async set(
     key: unknown,
@@ -233,7 +208,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    * It keeps the collection's validator. It is safe beside writers, and repeating it is safe.
    *
    * @throws {DocumentsSkipped} Documents fail the present validator, which is then unchanged.
-   * @throws {ConfigError} The store is not MongoDB, or the validator or an index does not fit.
+   * @throws {ConfigError} The validator or an index does not fit.
    */
   async protect(): Promise<void> {
     const { key } = await this.#collection.identify();
@@ -242,17 +217,17 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       path,
       scope: scope && !key.includes(scope) ? scope : undefined,
     }));
-    await this.#protect(guarded);
+    await this.#collection.store.protect(guarded);
   }
 
   /** Removes all that `protect` has added to the collection's validator. Repeating it is safe. */
   async unprotect(): Promise<void> {
     await this.#collection.identify();
-    await this.#protect(null);
+    await this.#collection.store.protect(null);
   }
 
   /**
-   * Settles the claims that crashed writers have left, and deletes the documents of their sign-ups.
+   * Settles the claims that crashed writers have left. It never deletes a document.
    * After a restore, it gives documents their names back. Any number of sweeps can run at once.
    *
    * @param options Writers that began less than `graceMs` (10,000) ago are not disturbed.
@@ -291,66 +266,9 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     return (await this.#collection.identify()).identity;
   }
 
-  async #protect(fields: readonly Guarded[] | null): Promise<void> {
-    const { store } = this.#collection;
-    if (!store.protect) throw new ConfigError("only MongoDB can refuse other writers");
-    await store.protect(fields);
-  }
-
   async #checkStore(): Promise<void> {
-    await this.#collection.store.check?.(this.fields.map(({ path }) => path));
+    await this.#collection.store.check(this.fields.map(({ path }) => path));
     this.#hasCheckedStore = true;
-  }
-
-  /** For a store without transactions: inserts a document that has no names, with a fence. */
-  async #insert(
-    document: Document,
-    signUp: string | null,
-    write: Store["insert"],
-  ): Promise<{ stored: Document; inserted: Snapshot }> {
-    const collection = this.#collection;
-    const { store } = collection;
-    const { key: keyFields } = await collection.known();
-    const present = keyFields.filter((field) => document[field] !== undefined); // a store adds others
-    ownerOf(Object.fromEntries(present.map((field) => [field, document[field]])));
-    const first = await collection.newFence(signUp);
-    const result = async ({ [STAMP]: _, ...stored }: Document, stamp: string) => ({
-      stored,
-      inserted: await collection.snapshot({ ...stored, [STAMP]: stamp }),
-    });
-    try {
-      const stored = await write({ ...document, [STAMP]: first });
-      if (stored) return await result(stored, first);
-    } catch (error) {
-      if (present.length === keyFields.length)
-        await this.#discard(keyOf(keyFields, document), signUp);
-      throw error;
-    }
-
-    const key = keyOf(keyFields, document);
-    const found = await collection.read(key);
-    if (found && (found.stamp === first || (signUp && found.signUp === signUp))) {
-      // The driver has repeated the insert. A late copy can bring its stamp back after a deletion,
-      // so no write may rely on it. If this one fails, so does the next, which then reads again.
-      const stamp = await collection.newFence(signUp);
-      await store.update(found.key, first, { [STAMP]: stamp });
-      return result(document, stamp);
-    }
-    if (found && !found.signUp) throw documentExists(found.owner);
-    if (found && (await this.#stamps.removeAbandoned(found, GRACE_MS))) {
-      return this.#insert(document, signUp, write);
-    }
-    throw new DocumentBusy(`another sign-up has the key ${ownerOf(key)}; try again in ten seconds`);
-  }
-
-  /** Deletes the document of a sign-up that failed. If that fails, too, a sweep does it. */
-  async #discard(key: Key, signUp: string | null): Promise<void> {
-    try {
-      const now = signUp && (await this.#collection.read(key));
-      if (now && now.signUp === signUp) await this.#collection.store.delete(now.key, now.stamp);
-    } catch (error) {
-      console.warn(`the document ${ownerOf(key)} may stay until the next sweep: ${error}`);
-    }
   }
 
   #plan({ key, values }: Snapshot, given: Document): Plan {

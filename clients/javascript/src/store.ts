@@ -1,10 +1,10 @@
-/** What the protocol needs from a store. See "What the store must do" in docs/documents.md. */
+/**
+ * What the protocol calls in MongoDB. `mongodb.ts` is the only implementation. The types are here
+ * so that an application without the driver can import the package.
+ */
 
 /** The field of a document that has its stamp. */
 export const STAMP = "namestore_stamp";
-
-/** How a stamp begins while its sign-up has not ended, in a store without transactions. */
-export const SIGN_UP = "new:";
 
 export type Document = Record<string, unknown>;
 
@@ -34,7 +34,7 @@ export interface Lock {
   abort(): Promise<void>;
 }
 
-/** What a store needs so that a sign-up inserts its document once, complete. */
+/** With these, a sign-up inserts its document once, complete. */
 export interface Transactions {
   /** Returns whether the collection exists, and still has this origin. */
   hasOrigin(text: string): Promise<boolean>;
@@ -48,7 +48,7 @@ export interface Transactions {
 }
 
 /**
- * One collection. A store must keep what it has acknowledged, and make each operation atomic.
+ * One collection, as `mongodb()` returns it. Each operation is atomic.
  *
  * `stamp` is a condition: the document exists and has this stamp, or none if it is null.
  */
@@ -69,22 +69,21 @@ export interface Store {
   delete(key: Key, stamp: string | null): Promise<boolean>;
   /** Yields these fields of all documents, in any order. */
   scan(fields: readonly string[]): AsyncIterable<Document>;
-  /** Without them, a sign-up first inserts its document without names, and with `SIGN_UP`. */
-  transactions?: Transactions;
-  /** Returns whether the store deletes documents of this collection when they expire. */
-  expires?(): Promise<boolean>;
+  transactions: Transactions;
+  /** Returns whether the collection has a TTL index. */
+  expires(): Promise<boolean>;
   /** Throws `ConfigError` if the collection cannot have names in these fields. */
-  check?(paths: readonly string[]): Promise<void>;
+  check(paths: readonly string[]): Promise<void>;
   /** A `TestRegistry` calls it. The store then accepts any server, and a dropped collection. */
-  useForTests?(): void;
+  useForTests(): void;
   /** Makes the store refuse other writers of these fields. Null undoes that for all fields. */
-  protect?(fields: readonly Guarded[] | null): Promise<void>;
-  /** If a restore can keep the origin: where sweeps store a text that a restore takes back, too. */
-  positions?: {
+  protect(fields: readonly Guarded[] | null): Promise<void>;
+  /** Where sweeps store a text that a restore takes back, too. */
+  positions: {
     get(key: string): Promise<string | null>;
     /** Does nothing if the stored text differs from `before`. */
     move(key: string, before: string | null, position: string): Promise<void>;
   };
-  /** For stores with BSON: returns the value of a key from its text in an owner. */
-  decode?(type: "oid" | "uuid", text: string): unknown;
+  /** Returns the value of a key from its text in an owner. */
+  decode(type: "oid" | "uuid", text: string): unknown;
 }

@@ -5,7 +5,6 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { Binary, Decimal128, Double, Long, ObjectId, UUID } from "mongodb";
 import { Collection } from "../dist/collection.js";
-import { dynamodb } from "../dist/dynamodb.js";
 import { keyFrom, ownerOf } from "../dist/keys.js";
 import { slugCandidates } from "../dist/slugs.js";
 import { copyOf } from "../dist/validator.js";
@@ -60,12 +59,6 @@ test("an origin has the documented identity", async () => {
     const collection = new Collection({ origin: async () => ({ text, key: [] }) }, [], []);
     assert.equal((await collection.identify()).identity, identity);
   }
-});
-
-test("the origin in DynamoDB has more than the name, which a restored table can keep", async () => {
-  const Table = { TableArn: "arn", TableId: "id", CreationDateTime: new Date(7900), KeySchema: [] };
-  const { text } = await dynamodb({ describeTable: async () => ({ Table }) }, "users").origin();
-  assert.equal(text, "dynamodb/arn/7/id");
 });
 
 test("Latin titles give the slugs that Python gives", () => {
