@@ -455,7 +455,9 @@ class ReportDatabaseRequest(_message.Message):
     sweep_interval_ms: _builtins.int
     """The time between two sweeps of that agent; at most 60,000. 0: 30,000."""
     position: _builtins.int
-    """A position in the feed, for a database that cannot store one. 0: unchanged."""
+    """The revision at which a collection compared all its documents after it had replaced another
+    one. ReplaceDatabase sets it to 0, so that the next sweep compares. 0 here: unchanged.
+    """
     dry_run: _builtins.bool
     """Answers, but stores nothing."""
     @_builtins.property
