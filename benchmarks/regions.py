@@ -33,7 +33,7 @@ from benchmarks.peers.interface import BenchmarkError
 from namestore import NewName
 from namestore.aio import NameStore
 from namestore.localcluster import LocalCluster
-from namestore.localcluster._regions import THREE_CONTINENTS, Link, Network, Regions
+from namestore.localcluster._regions import THREE_CONTINENTS, RegionLink, RegionNetwork, Regions
 from namestore.localcluster.files import Settings
 
 REGIONS = HOME, NEAR, FAR = "us", "eu", "ap"
@@ -195,7 +195,8 @@ async def _feed_delays(client: Client, writer: Client, calls: int) -> list[float
 async def only_a_follower(cluster: LocalCluster, regions: Regions) -> str:
     """Cuts a client off from the two other regions, while its node still reaches them."""
     links = {
-        node.grpc: Link(regions.link(FAR, node.region).round_trip) for node in cluster.config.nodes
+        node.grpc: RegionLink(regions.link(FAR, node.region).round_trip)
+        for node in cluster.config.nodes
     }
     async with NameStore([regions.proxy(*each) for each in links.items()]) as names:
         await names.cluster.scores()
@@ -318,7 +319,7 @@ def measure(path: Path, parts: Sequence[str], calls: int, with_etcd: bool) -> No
         with regional_cluster(path / "calls") as (_, regions):
             columns["namestore"] = asyncio.run(measure_calls(partial(_Namestore, regions), calls))
         if with_etcd:
-            with Network() as network, RegionalEtcd(network).running(path / "etcd") as etcd:
+            with RegionNetwork() as network, RegionalEtcd(network).running(path / "etcd") as etcd:
                 columns[f"etcd {etcd.version()}"] = asyncio.run(measure_calls(etcd.client, calls))
         _print_calls(columns)
     _row("situation", "namestore")

@@ -427,7 +427,7 @@ def load(path: Path | str) -> ClusterConfig:
     values = read_toml(path, "cluster.example.toml")
     if not values:
         raise ConfigError(f"{path} is empty; see cluster.example.toml for an example")
-    top = Table(values, f"{path}:", path.parent)
+    top = TomlTable(values, f"{path}:", path.parent)
     cluster = top.table("cluster")
     if cluster is None:
         top.refuse("[cluster]", 'is missing; begin with [cluster] and name = "..."')
@@ -630,7 +630,7 @@ def read_toml(path: Path, example: str) -> dict[str, Any]:
         ) from None
 
 
-def _postgres(top: Table) -> PostgresConfig | None:
+def _postgres(top: TomlTable) -> PostgresConfig | None:
     table = top.table("postgres")
     if table is None:
         return None
@@ -656,7 +656,7 @@ def _postgres(top: Table) -> PostgresConfig | None:
     return postgres
 
 
-def _nodes(top: Table, *, has_postgres: bool) -> tuple[NodeConfig, ...]:
+def _nodes(top: TomlTable, *, has_postgres: bool) -> tuple[NodeConfig, ...]:
     remedy = "write one section [[nodes]] for each node"
     tables = top.tables("nodes", remedy)
     limit = f"a cluster can have at most {VOTERS_MAX} voters and {REPLICAS_MAX} replicas"
@@ -673,7 +673,7 @@ def _nodes(top: Table, *, has_postgres: bool) -> tuple[NodeConfig, ...]:
     return tuple(nodes)
 
 
-def _node(table: Table, *, has_postgres: bool) -> NodeConfig:
+def _node(table: TomlTable, *, has_postgres: bool) -> NodeConfig:
     node_id = table.text("id", remedy='give the node a name, such as id = "n1"')
     if unusable := unusable_node_id(node_id):
         table.refuse("id", unusable)
@@ -709,7 +709,7 @@ def _node(table: Table, *, has_postgres: bool) -> NodeConfig:
     return node
 
 
-def _check_apart(table: Table, node: NodeConfig, other: NodeConfig) -> None:
+def _check_apart(table: TomlTable, node: NodeConfig, other: NodeConfig) -> None:
     """Refuses equal ids, and equal ports or data directories on the same host."""
     if node.id == other.id:
         table.refuse("id", "is also the id of another node; ids must be unique")
@@ -730,7 +730,7 @@ def _same_address(one: str, other: str) -> bool:
     return (_host(one), split_address(one)[1]) == (_host(other), split_address(other)[1])
 
 
-def _raft(table: Table | None) -> RaftConfig:
+def _raft(table: TomlTable | None) -> RaftConfig:
     if table is None:
         return RaftConfig()
     raft = _integers(table, RaftConfig(), _RAFT_RANGES)
@@ -749,7 +749,7 @@ def _raft(table: Table | None) -> RaftConfig:
     return raft
 
 
-def _history(table: Table | None) -> HistoryConfig | None:
+def _history(table: TomlTable | None) -> HistoryConfig | None:
     if table is None:
         return None
     history = _integers(table, HistoryConfig(), _HISTORY_RANGES)
@@ -758,7 +758,7 @@ def _history(table: Table | None) -> HistoryConfig | None:
     return history
 
 
-def _integers(table: Table, default: _Section, ranges: _Ranges) -> _Section:
+def _integers(table: TomlTable, default: _Section, ranges: _Ranges) -> _Section:
     """Reads a section that contains only whole numbers."""
     values = {
         key: table.integer(key, getattr(default, key), low, high)
@@ -768,7 +768,7 @@ def _integers(table: Table, default: _Section, ranges: _Ranges) -> _Section:
     return replace(default, **values)
 
 
-def _tls(table: Table | None) -> TlsConfig | None:
+def _tls(table: TomlTable | None) -> TlsConfig | None:
     if table is None:
         return None
     tls = TlsConfig(
@@ -784,7 +784,7 @@ def _tls(table: Table | None) -> TlsConfig | None:
     return tls
 
 
-def _allowed_origins(table: Table | None) -> tuple[str, ...]:
+def _allowed_origins(table: TomlTable | None) -> tuple[str, ...]:
     if table is None:
         return ()
     remedy = 'write a list of web sites, such as ["https://www.example.org"]'
@@ -795,7 +795,7 @@ def _allowed_origins(table: Table | None) -> tuple[str, ...]:
     return origins
 
 
-def _callers(table: Table | None, file: Path) -> CallersConfig | None:
+def _callers(table: TomlTable | None, file: Path) -> CallersConfig | None:
     if table is None:
         return None
     callers = CallersConfig(
@@ -818,7 +818,7 @@ def _callers(table: Table | None, file: Path) -> CallersConfig | None:
     return replace(callers, tokens=tuple(each for each in callers.tokens if each.sha256))
 
 
-def _check_callers(table: Table, callers: CallersConfig) -> None:
+def _check_callers(table: TomlTable, callers: CallersConfig) -> None:
     """Refuses settings that contradict each other."""
     for key, named in (("issuers", "issuer"), ("tokens", "name"), ("certificates", "name")):
         names = [getattr(caller, named) for caller in getattr(callers, key)]
@@ -849,7 +849,7 @@ def _check_callers(table: Table, callers: CallersConfig) -> None:
         )
 
 
-def _issuer(table: Table) -> IssuerConfig:
+def _issuer(table: TomlTable) -> IssuerConfig:
     issuer = table.text("issuer", remedy="write the address of the identity provider")
     keys: str | Path | None = None
     if table.has("keys"):
@@ -883,7 +883,7 @@ def _issuer(table: Table) -> IssuerConfig:
     return config
 
 
-def _rule(table: Table) -> RuleConfig:
+def _rule(table: TomlTable) -> RuleConfig:
     rule = RuleConfig(
         table.text("claim", remedy='write the claim that identifies the caller, such as "sub"'),
         table.text("equals", remedy="write the value that this claim must have or list"),
@@ -902,7 +902,7 @@ def is_secure_url(address: str) -> bool:
         return False
 
 
-def _token(table: Table) -> TokenConfig:
+def _token(table: TomlTable) -> TokenConfig:
     name = table.text(
         "name", remedy='write the name of the token\'s user, such as name = "signup-page"'
     )
@@ -918,7 +918,7 @@ def _token(table: Table) -> TokenConfig:
     return token
 
 
-def _certificate(table: Table) -> CertificateConfig:
+def _certificate(table: TomlTable) -> CertificateConfig:
     remedy = "write the URI, DNS name or common name in the certificate"
     name = table.text("name", remedy=remedy)
     certificate = CertificateConfig(name, _rights(table), _registers_per_second_max(table))
@@ -926,12 +926,12 @@ def _certificate(table: Table) -> CertificateConfig:
     return certificate
 
 
-def _registers_per_second_max(table: Table) -> int | None:
+def _registers_per_second_max(table: TomlTable) -> int | None:
     key = "registers_per_second_max"
     return table.integer(key, None, 1, 1_000_000) if table.has(key) else None
 
 
-def _rights(table: Table, key: str = "may") -> tuple[str, ...]:
+def _rights(table: TomlTable, key: str = "may") -> tuple[str, ...]:
     remedy = 'list rights such as "read" (all names) or "register:user:" (names with this prefix)'
     rights = table.texts(key, remedy)
     for right in rights:
@@ -940,7 +940,7 @@ def _rights(table: Table, key: str = "may") -> tuple[str, ...]:
     return rights
 
 
-def _backup(table: Table | None) -> BackupConfig | None:
+def _backup(table: TomlTable | None) -> BackupConfig | None:
     if table is None:
         return None
     where = (
@@ -1042,7 +1042,7 @@ def is_loopback(host: str) -> bool:
 # -- tables -------------------------------------------------------------------------------------
 
 
-class Table:
+class TomlTable:
     """Reads one TOML table. Every error names the key, its value and the remedy.
 
     `finish` checks that the table has no other keys than those that were read.
@@ -1116,28 +1116,28 @@ class Table:
             self.refuse(key, f"has port 0, but clients need a fixed port; {remedy}")
         return text
 
-    def table(self, key: str) -> Table | None:
+    def table(self, key: str) -> TomlTable | None:
         """The table under `key`, or None."""
         if not self.has(key):
             return None
         values = self._get(key, dict, None, f"write it as a section: [{key}]")
-        return Table(values, f"{self._place} [{key}]", self._directory)
+        return TomlTable(values, f"{self._place} [{key}]", self._directory)
 
-    def subtables(self) -> dict[str, Table]:
+    def subtables(self) -> dict[str, TomlTable]:
         """All values by key. Each must be a table."""
         return {key: table for key in self._values if (table := self.table(key))}
 
-    def tables(self, key: str, remedy: str) -> list[Table]:
+    def tables(self, key: str, remedy: str) -> list[TomlTable]:
         """The list of tables under `key`, in order; at least one."""
         items = self._get(key, list, None, remedy)
         if not items or not all(isinstance(item, dict) for item in items):
             self.refuse(key, remedy)
         return [
-            Table(item, f"{self._place} [[{key}]] number {number}", self._directory)
+            TomlTable(item, f"{self._place} [[{key}]] number {number}", self._directory)
             for number, item in enumerate(items, 1)
         ]
 
-    def optional_tables(self, key: str) -> list[Table]:
+    def optional_tables(self, key: str) -> list[TomlTable]:
         """Like `tables`, but the list may be missing."""
         return self.tables(key, f"write it as sections: [[{key}]]") if self.has(key) else []
 

@@ -182,7 +182,7 @@ class EngineStatus:
         return NoLeader(f"this node {what}; retry, or use another one")
 
 
-class Step(NamedTuple):
+class CommandStep(NamedTuple):
     """A step that commands waited for until they were decided.
 
     Attributes:
@@ -225,7 +225,7 @@ class Engine(Protocol):
         commands: Sequence[bytes],
         timeout: float,
         done: ProposalDone,
-        steps: list[Step] | None = None,
+        steps: list[CommandStep] | None = None,
     ) -> None:
         """Proposes encoded commands, which are decided in order, next to each other in the log.
 

@@ -134,12 +134,12 @@ def write_in_background() -> None:
     root = logging.getLogger()
     # SimpleQueue.put is reentrant: a destructor may log while the same thread is in `put`.
     events: SimpleQueue[logging.LogRecord] = SimpleQueue()
-    writer = _Writer(events, *root.handlers)
+    writer = _LogWriter(events, *root.handlers)
     writer.start()
     root.handlers[:] = [_Aside(events, writer)]
 
 
-class _Writer(QueueListener):
+class _LogWriter(QueueListener):
     """Writes the queued events on its own thread, and counts them."""
 
     written = 0
@@ -157,7 +157,7 @@ class _Aside(QueueHandler):
 
     queue: SimpleQueue[logging.LogRecord]
 
-    def __init__(self, events: SimpleQueue[logging.LogRecord], writer: _Writer) -> None:
+    def __init__(self, events: SimpleQueue[logging.LogRecord], writer: _LogWriter) -> None:
         super().__init__(events)
         self._writer = writer
         self._taken = self._dropped = 0

@@ -59,7 +59,7 @@ def tell(line: str, end: str = "\n") -> None:
         hush(sys.stderr)  # there is no stream left for a message
 
 
-class Progress:
+class TerminalProgress:
     """Reports the progress of a long command on standard error, every few seconds."""
 
     def __init__(self) -> None:

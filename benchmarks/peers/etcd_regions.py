@@ -14,13 +14,13 @@ import grpc
 from benchmarks.peers import etcd_client
 from benchmarks.peers.etcd import SERVERS, Etcd
 from benchmarks.peers.etcd_client import Api, key_of, pb
-from namestore.localcluster._regions import Link, Network
+from namestore.localcluster._regions import RegionLink, RegionNetwork
 
 
 class RegionalEtcd(Etcd):
     """A cluster whose nodes reach each other through proxies. The first region's node leads."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: RegionNetwork) -> None:
         super().__init__()
         self._network = network
         self._region_of = dict(zip(SERVERS, network.regions, strict=True))
@@ -52,7 +52,7 @@ class RegionalEtcd(Etcd):
             self._advertised[server] = f"http://{proxy}"
         return self._advertised[server]
 
-    def _link_to(self, server: str, first_bytes: bytes) -> Link:
+    def _link_to(self, server: str, first_bytes: bytes) -> RegionLink:
         """Finds the caller by a header. Only requests without Raft messages lack it."""
         found = re.search(rb"(?i)X-PeerURLs: (\S+)", first_bytes)
         url = found[1].decode() if found else ""

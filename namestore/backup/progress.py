@@ -13,7 +13,7 @@ _MANY_NAMES = 100_000
 _log = get_logger(__name__)
 
 
-class Progress:
+class BackupProgress:
     """The progress of work in one or more steps. With many `names`, it logs from the start."""
 
     def __init__(self, names: int = 0) -> None:

@@ -20,7 +20,7 @@ from namestore.claims._sources import Source, is_gone, noted_sources
 from namestore.claims._table import code_of, table_of
 from namestore.claims._triggers import protected_columns
 from namestore.client.sync_client import NameStore
-from namestore.reconcile._source import AddPage, Row, RowSource, pages
+from namestore.reconcile._source import AddPage, RowSource, SourceRow, pages
 from namestore.reconcile._sweeps import catch_up
 
 # Returns the label and the owner of these owners' rows, or of all rows for None.
@@ -108,11 +108,11 @@ class _Rows(RowSource):
         self._namespace, self._database, self._reader, self._run = namespace, database, reader, run
         self._columns = {key: read for key, read in columns.items() if key.namespace == namespace}
 
-    def of_owners(self, owners: Collection[str]) -> Sequence[Row]:
+    def of_owners(self, owners: Collection[str]) -> Sequence[SourceRow]:
         found: list[tuple[str, str | None, str | None, str]] = []
         self._run(partial(self._read, frozenset(owners), found.extend))
         return [
-            Row(number, f"{self._namespace}:{label}", owner, self._database)
+            SourceRow(number, f"{self._namespace}:{label}", owner, self._database)
             for number, (label, owner, _, _) in enumerate(found)
         ]
 

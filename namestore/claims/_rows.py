@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 from namestore import errors
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, Slugify, slug_candidates
-from namestore.client.values import CheckResult, NewClaim, NotGranted, reason_from
+from namestore.client.values import CheckResult, NotGranted, RequestedClaim, reason_from
 from namestore.core.policy import details_in
 from namestore.rpc.refusals import Refusal, sentence
 
@@ -110,8 +110,8 @@ def raise_refusals(refusals: Iterable[tuple[Translation, Exception]]) -> NoRetur
 
 
 def without_malformed(
-    claims: Sequence[NewClaim], refused: errors.ClaimsRefused
-) -> list[NewClaim] | None:
+    claims: Sequence[RequestedClaim], refused: errors.ClaimsRefused
+) -> list[RequestedClaim] | None:
     """Returns the claims without an old name that was refused as malformed; None if none was.
 
     The registry cannot have such a name, so the row has nothing to give up.

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING
 
 import click
 
-from namestore.cli.options import Session, command, connection
+from namestore.cli.options import CliSession, command, connection
 from namestore.cli.output import DONE, shown
 
 if TYPE_CHECKING:
-    from namestore.monitor.run import Event
+    from namestore.monitor.run import MonitorEvent
 
 
 @command("monitor")
 @click.option("--dry-run", is_flag=True, help="Show the next action, but change nothing.")
-def monitor_command(session: Session, dry_run: bool) -> int:
+def monitor_command(session: CliSession, dry_run: bool) -> int:
     """Place the leader, replace dead voters, and scale read replicas.
 
     For this command, --config names a monitor.toml, and --endpoints some nodes of the cluster. It
@@ -41,7 +41,7 @@ def monitor_command(session: Session, dry_run: bool) -> int:
     return DONE
 
 
-def _print(session: Session, event: Event) -> None:
+def _print(session: CliSession, event: MonitorEvent) -> None:
     now, action = datetime.now(UTC), event.action
     value = {
         "time": now,

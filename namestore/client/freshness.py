@@ -18,7 +18,7 @@ from namestore.v1.cluster_pb2 import StatusResponse
 _log = logging.getLogger("namestore.client")
 
 
-class Seen:
+class SeenRevision:
     """The highest revision that a client has seen. All its event loops share it.
 
     It has no lock, which a forked child could inherit while it is held. None is needed: the

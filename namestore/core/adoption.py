@@ -12,21 +12,24 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from namestore.core import keys
-from namestore.core.commands import Wanted
-from namestore.core.conflicts import Wish, conflict, holder_in_way, is_checked, keys_of
-from namestore.core.evidence import had_name, is_allowed
+from namestore.core.commands import RequestedName
+from namestore.core.conflicts import ConflictQuery, conflict, holder_in_way, is_checked, keys_of
 from namestore.core.idempotency import remember_refusal
+from namestore.core.last_holder import had_name, is_allowed
 from namestore.core.lifecycle import change, holder
 from namestore.core.policy import FOREVER_MS, KeyKind
 from namestore.core.transaction import Transaction
-from namestore.core.values import EventKind, Outcome, Record, Verdict
+from namestore.core.values import Outcome, Record, StoredEventKind, Verdict
 
 # A record lists at most this many further rows. With more, the name never becomes free by itself.
 SHARERS_MAX = 1000
 
 
 def adopt(
-    txn: Transaction, wanted: Wanted, wish: Wish, grant: Callable[[Transaction, Wanted], Outcome]
+    txn: Transaction,
+    wanted: RequestedName,
+    query: ConflictQuery,
+    grant: Callable[[Transaction, RequestedName], Outcome],
 ) -> Outcome:
     """Decides the name of one row. `grant` registers a free name."""
     name, space = wanted.name, txn.namespace_of(wanted.name)
@@ -39,7 +42,7 @@ def adopt(
     if _is_late_copy(txn, wanted) or holder_in_way(txn, name, forms):
         return Outcome(Verdict.PENDING, txn.revision)
     if is_allowed(txn, name, wanted.judgements, wanted.row):
-        refusal = conflict(txn, wish, None)
+        refusal = conflict(txn, query, None)
     else:
         refusal = Outcome(Verdict.NOT_ALLOWED, txn.revision)
     if refusal is None:
@@ -50,7 +53,7 @@ def adopt(
     return replace(refusal, revision=txn.revision, is_overridden=True)
 
 
-def _join(txn: Transaction, wanted: Wanted, record: Record) -> Verdict:
+def _join(txn: Transaction, wanted: RequestedName, record: Record) -> Verdict:
     """Records that a row has a held name, too."""
     if record.owner == wanted.owner:
         return Verdict.PRESENT
@@ -68,12 +71,12 @@ def _join(txn: Transaction, wanted: Wanted, record: Record) -> Verdict:
     else:  # after the listed rows, only reconciling can give the name to another one
         new = replace(new, held_back_until_ms=FOREVER_MS, was_reconciled=True)
     if new != record:
-        change(txn, record, new, EventKind.UPDATED, wanted.by, override=True)
+        change(txn, record, new, StoredEventKind.UPDATED, wanted.by, override=True)
         remember_refusal(txn, wanted, Outcome(Verdict.SHARED, txn.revision))
     return Verdict.SHARED
 
 
-def _may_pass(txn: Transaction, wanted: Wanted) -> bool:
+def _may_pass(txn: Transaction, wanted: RequestedName) -> bool:
     """Whether a row keeps its name in spite of a refusal."""
     if wanted.may_override:
         return True
@@ -84,6 +87,6 @@ def _may_pass(txn: Transaction, wanted: Wanted) -> bool:
     return had_name(txn, wanted.name, wanted.row)
 
 
-def _is_late_copy(txn: Transaction, wanted: Wanted) -> bool:
+def _is_late_copy(txn: Transaction, wanted: RequestedName) -> bool:
     """Whether this proposal was applied before. The row has given the name up since then."""
     return txn.get(keys.outcome_key(keys.scoped_id(wanted.request_id, wanted.name))) is not None

@@ -16,7 +16,7 @@ from itertools import compress, count, cycle, pairwise, repeat, starmap
 from typing import Any
 
 from namestore.core import keys
-from namestore.core.commands import PERMANENT, Register, Wanted, columns, picked, rows
+from namestore.core.commands import PERMANENT, Register, RequestedName, columns, picked, rows
 from namestore.core.idempotency import are_new, asked_by
 from namestore.core.keys import namespace_of
 from namestore.core.lifecycle import (
@@ -141,7 +141,7 @@ class Batch:
         spaces = {each: txn.namespace_of(f"{each}:") for each in namespaces}
         fields: dict[str, Iterable[Any]] = {
             **_RECORD_DEFAULTS,
-            **dict(zip(Wanted.__struct_fields__, columns(command), strict=True)),
+            **dict(zip(RequestedName.__struct_fields__, columns(command), strict=True)),
             "create_revision": count(txn.revision + 1),
             "mod_revision": count(txn.revision + 1),
             "create_time_ms": repeat(txn.time_ms),

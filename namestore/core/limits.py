@@ -22,7 +22,7 @@ MANY_ROWS = 3
 # The claims in one request. Together, they can have as many candidates as a batch has names.
 CLAIMS_MAX = 100
 # The form of a claim's id, and of the name of a database.
-CLAIM_LABEL = re.compile(r"[A-Za-z0-9._-]{1,64}")
+LABEL_OR_CLAIM_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 # The identity of a database, perhaps with that of its server.
 IDENTITY = re.compile(r"[A-Za-z0-9._:-]{1,128}(?:/[A-Za-z0-9._:-]{1,128})?")
 

@@ -26,11 +26,11 @@ from namestore.core.limits import BATCH_REQUESTS_MAX
 from namestore.core.policy import KeyKind, checks_alike
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
-    EventKind,
     HeldBack,
-    NamespaceState,
     Outcome,
     Record,
+    StoredEventKind,
+    StoredNamespace,
     UniqueKey,
     Verdict,
     decode_policy,
@@ -52,10 +52,12 @@ def put_namespace(txn: Transaction, command: PutNamespace) -> Outcome:
         return Outcome(Verdict.POLICY_PENDING, space.pending_version)
     policy = decode_policy(command.policy)
     if checks_alike(decode_policy(space.policy), policy) or _is_empty(txn, namespace):
-        version = txn.add_event(EventKind.POLICY_ACTIVE, b"", namespace, command.by)
-        txn.put_namespace(namespace, NamespaceState(version, command.policy, aliases=space.aliases))
+        version = txn.add_event(StoredEventKind.POLICY_ACTIVE, b"", namespace, command.by)
+        txn.put_namespace(
+            namespace, StoredNamespace(version, command.policy, aliases=space.aliases)
+        )
         return Outcome(Verdict.POLICY_ACTIVE, txn.revision)
-    version = txn.add_event(EventKind.POLICY_PENDING, b"", namespace, command.by)
+    version = txn.add_event(StoredEventKind.POLICY_PENDING, b"", namespace, command.by)
     aliases = version if command.needs_aliases else 0
     begun = replace(space, pending_version=version, pending=command.policy, pending_aliases=aliases)
     txn.put_namespace(namespace, begun)
@@ -99,7 +101,7 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
                 return Outcome(Verdict.POLICY_ABANDONED, txn.revision, collision, in_way=name)
             if not record.adopted and look_alike(txn, name, None, new_keys):
                 kept = replace(record, adopted=True)  # so that both owners can leave and return
-                record = change(txn, record, kept, EventKind.UPDATED, "", override=True)
+                record = change(txn, record, kept, StoredEventKind.UPDATED, "", override=True)
             index(txn, record, own_keys, counted=counts, by_owner=terms.index_owners)
             if record.pending:
                 index_marks(txn, record, new)
@@ -110,15 +112,15 @@ def index_names(txn: Transaction, command: IndexNames) -> Outcome:
     if reached_end:
         txn.put_namespace(
             namespace,
-            NamespaceState(space.pending_version, space.pending, aliases=space.pending_aliases),
+            StoredNamespace(space.pending_version, space.pending, aliases=space.pending_aliases),
         )
-        txn.add_event(EventKind.POLICY_ACTIVE, b"", namespace)
+        txn.add_event(StoredEventKind.POLICY_ACTIVE, b"", namespace)
         return Outcome(Verdict.POLICY_ACTIVE, txn.revision)
     txn.put_namespace(namespace, space)
     return Outcome(Verdict.POLICY_PENDING, txn.revision)
 
 
-def _index_hold_backs(txn: Transaction, command: IndexNames, space: NamespaceState) -> str | None:
+def _index_hold_backs(txn: Transaction, command: IndexNames, space: StoredNamespace) -> str | None:
     """Continues with the next held-back names. Returns the new cursor, or None after the last."""
     checked = {name: (canonical, own) for name, canonical, own in command.held_back}
     cursor = space.held_back_cursor
@@ -134,12 +136,12 @@ def _index_hold_backs(txn: Transaction, command: IndexNames, space: NamespaceSta
     return None if len(names) < WALK_MAX else names[-1]
 
 
-def is_unchecked(record: Record, space: NamespaceState) -> bool:
+def is_unchecked(record: Record, space: StoredNamespace) -> bool:
     """Whether a name is older than the pending policy. A shared name passes on with no request."""
     return record.create_revision < space.pending_version or not record.request_id
 
 
-def lacks_keys(left: HeldBack, space: NamespaceState, time_ms: int) -> bool:
+def lacks_keys(left: HeldBack, space: StoredNamespace, time_ms: int) -> bool:
     """Whether a name is held back, and may be older than the pending policy."""
     return left.until_ms > time_ms and (
         left.adopted or left.create_revision < space.pending_version
@@ -155,9 +157,11 @@ def abandon_policy(txn: Transaction, command: AbandonPolicy) -> Outcome:
     return Outcome(Verdict.POLICY_ABANDONED, txn.revision)
 
 
-def _abandon(txn: Transaction, namespace: str, space: NamespaceState) -> None:
-    txn.put_namespace(namespace, NamespaceState(space.version, space.policy, aliases=space.aliases))
-    txn.add_event(EventKind.POLICY_ABANDONED, b"", namespace)
+def _abandon(txn: Transaction, namespace: str, space: StoredNamespace) -> None:
+    txn.put_namespace(
+        namespace, StoredNamespace(space.version, space.policy, aliases=space.aliases)
+    )
+    txn.add_event(StoredEventKind.POLICY_ABANDONED, b"", namespace)
 
 
 def collision_of(txn: Transaction, name: str, new_keys: Sequence[UniqueKey]) -> Record | None:

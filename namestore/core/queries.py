@@ -34,14 +34,14 @@ from namestore.core.values import (
     CHUNK_EVENTS_MAX,
     ENDS_HOLDING,
     Event,
-    EventKind,
     HeldBack,
-    Holding,
-    NamespaceState,
-    OpenClaim,
     Outcome,
     Record,
     StateMeta,
+    StoredClaim,
+    StoredEventKind,
+    StoredHolding,
+    StoredNamespace,
     UniqueKey,
     Verdict,
     decode_chunk,
@@ -188,7 +188,7 @@ def _indexed_rows(view: View, owner: str, prefix: str, first: str) -> Iterator[t
             yield key, data
 
 
-def open_claims(view: View, after: tuple[int, str] = (0, "")) -> Iterator[OpenClaim]:
+def open_claims(view: View, after: tuple[int, str] = (0, "")) -> Iterator[StoredClaim]:
     """Yields the claims that are not settled, oldest first, after this time and id."""
     if view.meta.claim_count:
         # Starting at the oldest claim skips the deleted keys of all settled ones before it.
@@ -205,7 +205,7 @@ def sharing_keys(view: View, keys_by_name: Mapping[str, Sequence[UniqueKey]]) ->
     return [name for namespace, key in wanted for name in names_with(txn, namespace, key)]
 
 
-def claims_on(view: View, names: Sequence[str], after: tuple[int, str]) -> list[OpenClaim]:
+def claims_on(view: View, names: Sequence[str], after: tuple[int, str]) -> list[StoredClaim]:
     """Like `open_claims`, but only those that take or give up one of these canonical names."""
     pending = filter(None, view.get_many([keys.pending_key(name) for name in names]))
     ids = {m.claim_id for data in pending for m in decode_pending(data).marks if not m.committed}
@@ -283,7 +283,7 @@ def _ended_later(view: View, name: str, revision: int) -> bool:
     return any(len(key) == len(start) for key, _ in view.scan(start, start[:-8]))
 
 
-def history(view: View, name: str, count: int = HOLDINGS_MAX) -> list[Holding]:
+def history(view: View, name: str, count: int = HOLDINGS_MAX) -> list[StoredHolding]:
     """The holders of a name, oldest first, ending with the current one.
 
     The history reaches back as far as the event feed. If there are more than `count` holdings, it
@@ -302,7 +302,7 @@ def history(view: View, name: str, count: int = HOLDINGS_MAX) -> list[Holding]:
     (record,) = lookup(view, [name])
     if record is not None:
         holdings.append(
-            Holding(
+            StoredHolding(
                 record.owner,
                 record.create_revision,
                 record.held_from_ms,
@@ -313,7 +313,7 @@ def history(view: View, name: str, count: int = HOLDINGS_MAX) -> list[Holding]:
     return holdings[-count:]
 
 
-def renames(view: View, holdings: Sequence[Holding]) -> Iterator[tuple[int, str, str]]:
+def renames(view: View, holdings: Sequence[StoredHolding]) -> Iterator[tuple[int, str, str]]:
     """Yields the place of each of the newest holdings, with its previous and its next name.
 
     A name is empty unless a rename began or ended the holding, and the feed still has that event.
@@ -323,7 +323,7 @@ def renames(view: View, holdings: Sequence[Holding]) -> Iterator[tuple[int, str,
         # After a hand-over, the next owner continues with the same `create_revision`.
         if not place or holdings[place - 1].create_revision != holding.create_revision:
             before = _other_name(view, holding.create_revision)
-        if holding.ended_by is EventKind.RENAMED_AWAY:
+        if holding.ended_by is StoredEventKind.RENAMED_AWAY:
             after = _other_name(view, holding.end_revision)
         yield place, before, after
 
@@ -341,13 +341,13 @@ def _other_name(view: View, revision: int) -> str:
 # -- namespaces ---------------------------------------------------------------------------------
 
 
-def namespace_state(view: View, namespace: str) -> NamespaceState:
+def namespace_state(view: View, namespace: str) -> StoredNamespace:
     """The policies of a namespace. Version 0 means that there is no active policy."""
     (data,) = view.get_many([keys.namespace_key(namespace)])
-    return NamespaceState() if data is None else decode_namespace(data)
+    return StoredNamespace() if data is None else decode_namespace(data)
 
 
-def namespaces(view: View, after: str = "") -> Iterator[tuple[str, NamespaceState]]:
+def namespaces(view: View, after: str = "") -> Iterator[tuple[str, StoredNamespace]]:
     """Yields the namespaces after `after` with an active or pending policy, in byte order."""
     start = keys.namespace_key(after) + b"\0" if after else keys.NAMESPACE_PREFIX
     for key, data in view.scan(start, keys.NAMESPACE_PREFIX):

@@ -144,10 +144,10 @@ def _remove_chunk(txn: Transaction, first: int) -> int:
         if kind in ENDS_HOLDING:
             name = decode_record(chunk.records[place]).name
             txn.changes[keys.holding_key(name, first + place)] = None
-    noted = {keys.evidence_key(name, row): first + place for place, name, row in chunk.rows}
+    noted = {keys.former_name_key(name, row): first + place for place, name, row in chunk.rows}
     txn.prefetch(noted)
     for key, last in noted.items():
-        known = txn.evidence(key)
+        known = txn.former_spellings(key)
         later = {each: revision for each, revision in known.items() if revision > last}
         if later != known:
             txn.put(key, encode(later) if later else None)

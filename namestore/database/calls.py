@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any
 
-from namestore._engine import Step
-from namestore.database.tables import Seen
+from namestore._engine import CommandStep
+from namestore.database.tables import SeenCommit
 from namestore.errors import NamestoreError, OutcomeUnknown, ShuttingDown
 
 
 @dataclass(slots=True, eq=False)
-class Call:
+class EngineCall:
     """A proposal, or a barrier, which has no commands.
 
     Attributes:
@@ -32,12 +32,12 @@ class Call:
     deadline: float
     done: Callable[[Any], None]
     commands: Sequence[bytes] = ()
-    steps: list[Step] | None = None
+    steps: list[CommandStep] | None = None
     terms: tuple[int, ...] = ()
-    seen: Seen | None = None
+    seen: SeenCommit | None = None
 
 
-class Calls:
+class UnansweredCalls:
     """Unanswered calls, the oldest first. Thread-safe.
 
     Attributes:
@@ -49,9 +49,9 @@ class Calls:
         self.arrived = threading.Event()
         self.is_stopped = False
         self._lock = threading.Lock()
-        self._calls: dict[Call, None] = {}
+        self._calls: dict[EngineCall, None] = {}
 
-    def add(self, call: Call) -> None:
+    def add(self, call: EngineCall) -> None:
         """Adds a call."""
         with self._lock:
             self._calls[call] = None
@@ -59,19 +59,19 @@ class Calls:
             self.stop()
         self.arrived.set()
 
-    def remove(self, call: Call) -> bool:
+    def remove(self, call: EngineCall) -> bool:
         """Removes a call without an answer. Returns False if it was answered before."""
         with self._lock:
             is_waiting = call in self._calls
             self._calls.pop(call, None)
         return is_waiting
 
-    def waiting(self, now: float = inf) -> list[Call]:
+    def waiting(self, now: float = inf) -> list[EngineCall]:
         """Returns the calls; with `now`, only those that are overdue then."""
         with self._lock:
             return [call for call in self._calls if call.deadline <= now]
 
-    def begin_commit(self, calls: Sequence[Call], term: int) -> bool:
+    def begin_commit(self, calls: Sequence[EngineCall], term: int) -> bool:
         """Notes that a commit is sent. Returns False, and forbids it, if a call was answered."""
         with self._lock:
             if not all(call in self._calls for call in calls):
@@ -80,13 +80,13 @@ class Calls:
                 call.terms += (term,)
         return True
 
-    def undo_commit(self, calls: Iterable[Call]) -> None:
+    def undo_commit(self, calls: Iterable[EngineCall]) -> None:
         """Notes that the last commit has certainly failed."""
         with self._lock:
             for call in calls:
                 call.terms = call.terms[:-1]
 
-    def answer(self, call: Call, result: object) -> None:
+    def answer(self, call: EngineCall, result: object) -> None:
         """Answers a call, unless it was answered before.
 
         An error must mean "not applied". If that is not certain, it becomes `OutcomeUnknown`.

@@ -26,22 +26,22 @@ from namestore._config import ClusterConfig, PostgresConfig
 from namestore._engine import (
     BarrierDone,
     Changed,
+    CommandStep,
     EngineStatus,
     PostgresInfo,
     ProposalDone,
-    Step,
 )
 from namestore._logs import get_logger
 from namestore.core.values import StateMeta
-from namestore.database.calls import Call, Calls
-from namestore.database.connections import Connection, Failed, Pool
+from namestore.database.calls import EngineCall, UnansweredCalls
+from namestore.database.connections import Failed, Pool, PostgresConnection
 from namestore.database.forwarding import Forwarding
 from namestore.database.opening import hosts_of, open_tables
 from namestore.database.peers import Port
-from namestore.database.snapshot import Snapshot, for_callers
-from namestore.database.state import Lost, State
-from namestore.database.tables import Head, Offer
-from namestore.database.writer import Writer
+from namestore.database.snapshot import TransactionView, for_callers
+from namestore.database.state import Lost, PostgresState
+from namestore.database.tables import Head, LeaseOffer
+from namestore.database.writer import PostgresWriter
 from namestore.errors import NoPostgres
 from namestore.storage.interfaces import StateView
 
@@ -77,7 +77,7 @@ class PostgresEngine:
         self._node_id = node_id
         self._on_fatal = on_fatal
         self._holder = f"{node_id}/{secrets.token_hex(8)}"
-        self._proposals, self._barriers = Calls(), Calls()
+        self._proposals, self._barriers = UnansweredCalls(), UnansweredCalls()
         self._stopped = threading.Event()
         self._threads: list[threading.Thread] = []
         # The result of the last poll: the head, when and how fast it came, or why it did not.
@@ -103,9 +103,9 @@ class PostgresEngine:
             self._polling.close()
             self._pool.close()
             raise
-        self._state = State(tables, head, self._hosts)
+        self._state = PostgresState(tables, head, self._hosts)
         bytes_max = self._config.limits.entry_bytes_max
-        self._writer = Writer(
+        self._writer = PostgresWriter(
             self._state, self._writing, self._proposals, self._holder, bytes_max, self._offer
         )
         self._forwarding = Forwarding(
@@ -140,12 +140,12 @@ class PostgresEngine:
         if self._threads:
             self._pool.close()
 
-    def _offer(self) -> Offer:
+    def _offer(self) -> LeaseOffer:
         trip_s = self._shortest_trip_s
         distance_ms = None if trip_s == inf else round(trip_s * 1000)
-        return Offer(self._port.contact(), distance_ms, self._state.clock.reading_ms())
+        return LeaseOffer(self._port.contact(), distance_ms, self._state.clock.reading_ms())
 
-    def _run(self, work: Callable[[], None], connection: Connection | None) -> None:
+    def _run(self, work: Callable[[], None], connection: PostgresConnection | None) -> None:
         try:
             work()
         except Exception as error:  # noqa: BLE001  # the process ends, and logs it
@@ -161,21 +161,21 @@ class PostgresEngine:
         commands: Sequence[bytes],
         timeout: float,
         done: ProposalDone,
-        steps: list[Step] | None = None,
+        steps: list[CommandStep] | None = None,
     ) -> None:
         """See `Engine.propose`."""
-        call = Call(time.monotonic() + timeout, done, commands, steps)
+        call = EngineCall(time.monotonic() + timeout, done, commands, steps)
         if self._head is None or self._problem or not self._forwarding.forward(call):
             self._proposals.add(call)
 
     def read_barrier(self, timeout: float, done: BarrierDone) -> None:
         """See `Engine.read_barrier`."""
-        self._barriers.add(Call(time.monotonic() + timeout, done))
+        self._barriers.add(EngineCall(time.monotonic() + timeout, done))
 
-    def view(self, keys: Sequence[bytes] | None = None) -> Snapshot:
+    def view(self, keys: Sequence[bytes] | None = None) -> TransactionView:
         """See `Engine.view` and `RemoteState`."""
         del keys
-        return Snapshot(self._pool, self._state)
+        return TransactionView(self._pool, self._state)
 
     def read(self, read: Callable[[StateView], T]) -> T:
         """See `RemoteState.read`."""
@@ -187,7 +187,7 @@ class PostgresEngine:
         return self._state.read_from_memory(read)
 
     @contextmanager
-    def _connection(self) -> Iterator[Connection]:
+    def _connection(self) -> Iterator[PostgresConnection]:
         connection = self._pool.take()
         try:
             connection.open()

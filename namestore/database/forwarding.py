@@ -18,21 +18,21 @@ from functools import partial
 from itertools import count
 from math import inf
 
-from namestore._engine import Step
+from namestore._engine import CommandStep
 from namestore.core.commands import (
-    Change,
     Claim,
     MalformedCommand,
+    OwnerCommand,
     Register,
     Settle,
     decode_command,
 )
 from namestore.core.values import Decision, Value, decode_meta, decoder, encode, encode_meta
-from namestore.database.calls import Call, Calls
-from namestore.database.connections import Connection, Failed
-from namestore.database.peers import Link, Port, digest
-from namestore.database.state import State
-from namestore.database.tables import Contact, Head, Seen
+from namestore.database.calls import EngineCall, UnansweredCalls
+from namestore.database.connections import Failed, PostgresConnection
+from namestore.database.peers import ForwardingLink, Port, digest
+from namestore.database.state import PostgresState
+from namestore.database.tables import Contact, Head, SeenCommit
 from namestore.errors import NamestoreError, NoPostgres, OutcomeUnknown
 
 # The writer sends an empty frame this often. It counts as hanging after a longer silence.
@@ -45,18 +45,18 @@ _WARN_AFTER_S = 5.0
 # The writer's share of a call's time. Its "not applied" must arrive before the deadline.
 _WRITER_SHARE = 0.8
 # A late copy of these has no effect. That of another command could, such as opening the registry.
-_FORWARDED = Register | Change | Claim | Settle
+_FORWARDED = Register | OwnerCommand | Claim | Settle
 _FAILURES = OSError, Failed, NamestoreError
 
 
 class _Request(Value, frozen=True):
     number: int
-    seen: Seen
+    seen: SeenCommit
     timeout_s: float
     commands: Sequence[bytes]
 
 
-class _Answer(Value, frozen=True):
+class _WriterAnswer(Value, frozen=True):
     """Without decisions, `is_unknown` says whether the commands may have been applied."""
 
     number: int
@@ -66,7 +66,9 @@ class _Answer(Value, frozen=True):
 
 
 _decode_request: Callable[[bytes], _Request] = decoder(_Request, "a forwarded write")
-_decode_answer: Callable[[bytes], _Answer] = decoder(_Answer, "the answer to a forwarded write")
+_decode_answer: Callable[[bytes], _WriterAnswer] = decoder(
+    _WriterAnswer, "the answer to a forwarded write"
+)
 
 
 class Forwarding:
@@ -88,13 +90,13 @@ class Forwarding:
 
     def __init__(
         self,
-        state: State,
+        state: PostgresState,
         port: Port,
-        proposals: Calls,
+        proposals: UnansweredCalls,
         holder: str,
-        connection: Callable[[], AbstractContextManager[Connection]],
+        connection: Callable[[], AbstractContextManager[PostgresConnection]],
     ) -> None:
-        self.calls = Calls()
+        self.calls = UnansweredCalls()
         self.forwarded = 0
         self._state = state
         self._port = port
@@ -105,8 +107,8 @@ class Forwarding:
         self._loop = self._runner.get_loop()
         self._stopped = asyncio.Event()
         # The connection to the writer, and the unanswered calls on it, with their head and time.
-        self._link: Link | None = None
-        self._sent: dict[int, tuple[Call, Head, float]] = {}
+        self._link: ForwardingLink | None = None
+        self._sent: dict[int, tuple[EngineCall, Head, float]] = {}
         self._numbers = count()
         # The writer that cannot be reached, since when, and the warning.
         self._unreached = ("", inf, "")
@@ -129,7 +131,7 @@ class Forwarding:
         self.calls.stop()
         self._soon(self._stopped.set)
 
-    def forward(self, call: Call) -> bool:
+    def forward(self, call: EngineCall) -> bool:
         """Takes over a proposal. Returns False if this node must commit it."""
         if self._link is None or not _may_be_forwarded(call.commands):
             return False
@@ -172,7 +174,7 @@ class Forwarding:
     async def _use(self, holder: str, contact: Contact) -> None:
         """Forwards to a writer until it loses its lease."""
         async with asyncio.timeout(_GREETING_S_MAX):
-            link = await Link.connect(contact)
+            link = await ForwardingLink.connect(contact)
         with closing(link):
             async with asyncio.timeout(_GREETING_S_MAX):
                 link.send(holder.encode())
@@ -197,7 +199,7 @@ class Forwarding:
         with self._connection() as connection:
             self._state.tables.issue_ticket(connection, digest(ticket), holder)
 
-    def _send(self, call: Call) -> None:
+    def _send(self, call: EngineCall) -> None:
         head, now = self._state.last, time.monotonic()
         if self._link is None:
             self._take_back(call)
@@ -206,7 +208,7 @@ class Forwarding:
             self._sent[number] = call, head, now
             self._link.send(encode(_Request(number, head.seen, timeout_s, call.commands)))
 
-    def _answered(self, answer: _Answer, holder: str) -> None:
+    def _answered(self, answer: _WriterAnswer, holder: str) -> None:
         meta = decode_meta(answer.meta)
         if answer.number not in self._sent:
             raise ConnectionError("it has answered an unknown call")
@@ -214,7 +216,7 @@ class Forwarding:
         if answer.decisions is not None and self._state.adopt(head, meta):
             if call.steps is not None:
                 call.steps.append(
-                    Step("forward", holder.partition("/")[0], began, time.monotonic())
+                    CommandStep("forward", holder.partition("/")[0], began, time.monotonic())
                 )
             self.forwarded += 1
             self.calls.answer(call, answer.decisions)
@@ -223,7 +225,7 @@ class Forwarding:
             self.calls.undo_commit([call])
         self._take_back(call)
 
-    def _take_back(self, call: Call) -> None:
+    def _take_back(self, call: EngineCall) -> None:
         if self.calls.remove(call):
             self._proposals.add(call)
 
@@ -247,7 +249,7 @@ class Forwarding:
     async def _serve(self, accepted: socket.socket) -> None:
         with suppress(*_FAILURES), closing(await self._greet(accepted)) as link:
             beats = asyncio.create_task(_beat(link))
-            calls: dict[int, Call] = {}
+            calls: dict[int, EngineCall] = {}
             try:
                 while True:
                     request = _decode_request(await link.receive(_FRAME_BYTES_MAX))
@@ -255,7 +257,7 @@ class Forwarding:
                         return
                     done = partial(self._decided, link, calls, request.number)
                     deadline = time.monotonic() + request.timeout_s
-                    call = Call(deadline, done, request.commands, seen=request.seen)
+                    call = EngineCall(deadline, done, request.commands, seen=request.seen)
                     calls[request.number] = call
                     self._proposals.add(call)
             finally:
@@ -263,12 +265,12 @@ class Forwarding:
                 for call in calls.values():  # the other node commits them now
                     self._proposals.answer(call, NoPostgres.now())
 
-    async def _greet(self, accepted: socket.socket) -> Link:
+    async def _greet(self, accepted: socket.socket) -> ForwardingLink:
         """Returns the connection, once the other end has shown a valid ticket."""
         link = None
         try:
             async with asyncio.timeout(_GREETING_S_MAX):
-                link = await Link.accept(accepted, self._port.context)
+                link = await ForwardingLink.accept(accepted, self._port.context)
                 # Only readers of the lease know the holder, so others cause no statement.
                 holder = await link.receive(_GREETING_BYTES_MAX)
                 if secrets.compare_digest(holder, self._holder.encode()):
@@ -289,15 +291,15 @@ class Forwarding:
 
     def _decided(
         self,
-        link: Link,
-        calls: dict[int, Call],
+        link: ForwardingLink,
+        calls: dict[int, EngineCall],
         number: int,
         result: list[Decision] | NamestoreError,
     ) -> None:
         """Runs on any thread."""
         decisions = result if isinstance(result, list) else None
         meta = encode_meta(self._state.meta)
-        frame = encode(_Answer(number, decisions, isinstance(result, OutcomeUnknown), meta))
+        frame = encode(_WriterAnswer(number, decisions, isinstance(result, OutcomeUnknown), meta))
 
         def send() -> None:
             calls.pop(number, None)
@@ -313,7 +315,7 @@ def _may_be_forwarded(commands: Sequence[bytes]) -> bool:
         return False
 
 
-async def _beat(link: Link) -> None:
+async def _beat(link: ForwardingLink) -> None:
     while True:
         link.send(b"")
         await asyncio.sleep(_BEAT_S)

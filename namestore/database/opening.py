@@ -10,19 +10,23 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 
 from namestore._config import ClusterConfig, PostgresConfig
-from namestore.database.connections import Connection, Failed, Pool
-from namestore.database.hosts import Hosts
+from namestore.database.connections import Failed, Pool, PostgresConnection
+from namestore.database.hosts import PostgresHosts
 from namestore.database.servers import examine
 from namestore.database.tables import Head, Tables
 from namestore.errors import ConfigError, NoPostgres
 
 
-def hosts_of(config: ClusterConfig) -> Hosts:
+def hosts_of(config: ClusterConfig) -> PostgresHosts:
     """Returns the hosts of the database. Raises `ConfigError` if its URL is missing or invalid."""
-    return Hosts(config.postgres or PostgresConfig(), allow_insecure=config.allow_insecure_network)
+    return PostgresHosts(
+        config.postgres or PostgresConfig(), allow_insecure=config.allow_insecure_network
+    )
 
 
-def open_tables(connection: Connection, hosts: Hosts, cluster: str) -> tuple[Tables, Head]:
+def open_tables(
+    connection: PostgresConnection, hosts: PostgresHosts, cluster: str
+) -> tuple[Tables, Head]:
     """Connects, and checks the server and the tables. Changes nothing.
 
     Raises:
@@ -68,14 +72,14 @@ def check_postgres(config: ClusterConfig) -> tuple[str, list[str]]:
 
 
 @contextmanager
-def _connection(config: ClusterConfig) -> Iterator[tuple[Connection, Hosts]]:
+def _connection(config: ClusterConfig) -> Iterator[tuple[PostgresConnection, PostgresHosts]]:
     hosts = hosts_of(config)
     with closing(Pool(hosts.parameters, 1)) as pool, closing(pool.take()) as connection:
         yield connection, hosts
 
 
 @contextmanager
-def _tables(connection: Connection, hosts: Hosts) -> Iterator[Tables]:
+def _tables(connection: PostgresConnection, hosts: PostgresHosts) -> Iterator[Tables]:
     """Connects to the primary, and turns `Failed` into an error for the operator."""
     try:
         hosts.survey()

@@ -25,7 +25,7 @@ _HEADER_BYTES = 4
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 
 
-class Link:
+class ForwardingLink:
     """A connection that carries frames. It belongs to one event loop. Its errors are `OSError`."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from namestore._config import PostgresConfig
-from namestore.database.connections import Connection, Failed
+from namestore.database.connections import Failed, PostgresConnection
 
 # With another value, PostgreSQL can lose rows after it has confirmed their commit. A session cannot
 # change these settings. Those that it can change are set in each commit; see `tables`.
@@ -37,7 +37,7 @@ _NOT_OFFERED = ("0A", "42", "55", "P0", "XX")
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class PostgresServer:
     """One server at one moment.
 
     Attributes:
@@ -59,7 +59,7 @@ class Server:
     unsafe: tuple[str, ...]
 
     @classmethod
-    def of(cls, facts: list[Any]) -> Server:
+    def of(cls, facts: list[Any]) -> PostgresServer:
         """Reads the value of `Questions.facts`."""
         system, timeline, started, is_writable, is_recovered, has_standby, settings = facts
         found = zip(_SAFE.items(), settings, strict=False)
@@ -84,18 +84,18 @@ class Server:
 
 
 class Questions(NamedTuple):
-    """SQL expressions that a server can answer: two fields of `Server`, and all of them in JSON."""
+    """SQL that a server can answer: two fields of `PostgresServer`, and all of them in JSON."""
 
     system: str
     timeline: str
     facts: str
 
-    def ask(self, connection: Connection) -> Server:
+    def ask(self, connection: PostgresConnection) -> PostgresServer:
         """Asks in one round trip. Raises `Failed`."""
-        return Server.of(json.loads(connection.run(f"SELECT {self.facts}::text")[0][0]))
+        return PostgresServer.of(json.loads(connection.run(f"SELECT {self.facts}::text")[0][0]))
 
 
-def examine(connection: Connection) -> tuple[Questions, Server]:
+def examine(connection: PostgresConnection) -> tuple[Questions, PostgresServer]:
     """Connects, and finds the most that the server answers. Raises `Failed`."""
     connection.open()
     if connection.is_cockroach:  # its machines are equal, and agree on every commit

@@ -8,8 +8,8 @@ from typing import Self
 
 from namestore._logs import get_logger
 from namestore.core.values import StateMeta
-from namestore.database.connections import Connection, Failed, Pool
-from namestore.database.state import State
+from namestore.database.connections import Failed, Pool, PostgresConnection
+from namestore.database.state import PostgresState
 from namestore.database.tables import Row, Span
 from namestore.errors import NoPostgres
 
@@ -30,16 +30,16 @@ def for_callers() -> Iterator[None]:
         raise NoPostgres.now() from None
 
 
-class Snapshot:
+class TransactionView:
     """Implements `StateView`. Reading it blocks; entering and leaving it does not.
 
     The transaction begins with the first read, and keeps a connection until the end.
     """
 
-    def __init__(self, pool: Pool, state: State) -> None:
+    def __init__(self, pool: Pool, state: PostgresState) -> None:
         self._pool = pool
         self._state = state
-        self._connection: Connection | None = None
+        self._connection: PostgresConnection | None = None
         self._meta: StateMeta | None = None
 
     def __enter__(self) -> Self:
@@ -75,7 +75,7 @@ class Snapshot:
             fitting = limit * _BYTES_MAX // sum(len(key) + len(value) for key, value in rows)
             limit = max(1, min(limit * _ROWS_GROWTH, _ROWS_MAX, fitting))
 
-    def _begin(self) -> tuple[Connection, StateMeta]:
+    def _begin(self) -> tuple[PostgresConnection, StateMeta]:
         if self._connection is None:
             self._connection = self._pool.take()
             self._connection.open()

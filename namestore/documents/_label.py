@@ -17,7 +17,7 @@ from namestore.documents._store import resolved
 _log = logging.getLogger("namestore.documents")
 
 
-class Label:
+class CollectionLabel:
     """Tells the registry which collection uses a label. Each call can raise `WrongDatabase`.
 
     Attributes:

@@ -10,12 +10,12 @@ from typing import Any
 
 from namestore.client.databases import Database
 from namestore.client.sync_client import NameStore
-from namestore.documents._collection import Snapshot
+from namestore.documents._collection import DocumentSnapshot
 from namestore.documents._fields import NameField
 from namestore.documents._stamps import Skipped, Stamps
 from namestore.documents._store import skipped_error
 from namestore.reconcile import Report, reconcile
-from namestore.reconcile._source import AddPage, Row, RowSource
+from namestore.reconcile._source import AddPage, RowSource, SourceRow
 from namestore.reconcile._sweeps import catch_up, compare_all
 
 # Runs a coroutine where the store's driver works, and returns its result.
@@ -81,12 +81,14 @@ class _Documents(RowSource):
         if self._binds:  # not earlier, because a stamp may show that this is a copy
             self._run(stamps.collection.bind())
 
-    def of_owners(self, owners: Collection[str]) -> list[Row]:
+    def of_owners(self, owners: Collection[str]) -> list[SourceRow]:
         with ThreadPoolExecutor(_CALLS_AT_ONCE) as threads:
             names = threads.map(lambda owner: self._run(self._name_of(owner)), owners)
             pairs = enumerate(zip(names, owners, strict=True))
             return [
-                Row(at, name, owner, self._stamps.database) for at, (name, owner) in pairs if name
+                SourceRow(at, name, owner, self._stamps.database)
+                for at, (name, owner) in pairs
+                if name
             ]
 
     async def _name_of(self, owner: str) -> str | None:
@@ -96,17 +98,17 @@ class _Documents(RowSource):
         return self._field.name_in(collection.values_of(document)) if document else None
 
 
-def _scan(stamps: Stamps, run: Run, skipped: Skipped) -> Iterator[list[Snapshot]]:
+def _scan(stamps: Stamps, run: Run, skipped: Skipped) -> Iterator[list[DocumentSnapshot]]:
     pages = stamps.collection.scan(skipped)
 
-    async def next_page() -> list[Snapshot] | None:
+    async def next_page() -> list[DocumentSnapshot] | None:
         return await anext(pages, None)
 
     return iter(lambda: run(next_page()), None)
 
 
 def _rows_in(
-    document: Snapshot, field: NameField, database: str
+    document: DocumentSnapshot, field: NameField, database: str
 ) -> Iterator[tuple[str, str, str | None, str]]:
     """Yields the names of a document for reconciling. Their place sorts like the document's key."""
     place = re.sub(r"int:(-?\d+)", lambda found: f"{int(found[1]) + 2**63:020}", document.owner)

@@ -45,7 +45,7 @@ Exit codes:
 """
 
 
-class _Program(SafeGroup):
+class _LocalClusterProgram(SafeGroup):
     LOST_CODE = _EXIT_OUTPUT_LOST
 
 
@@ -81,7 +81,7 @@ def _locked(directory: Path) -> Iterator[LocalCluster]:
 
 
 @click.group(
-    cls=_Program,
+    cls=_LocalClusterProgram,
     epilog=_EXIT_CODES,
     context_settings={"help_option_names": ["-h", "--help"]},
 )

@@ -33,7 +33,7 @@ class HostsFailed(NamestoreError):
     """The command failed, took too long, or printed something else than hosts."""
 
 
-class Hosts:
+class HostsCommand:
     """The command, which runs in `directory`. Several threads can call it at the same time."""
 
     def __init__(self, command: Sequence[str], directory: Path) -> None:

@@ -21,10 +21,10 @@ from namestore import NameStore
 from namestore.client.endpoints import parse_endpoints
 from namestore.client.values import EndpointStatus, MemberState, NodeStatus
 from namestore.errors import NamestoreError
-from namestore.monitor.hosts import Hosts, HostsFailed
+from namestore.monitor.hosts import HostsCommand, HostsFailed
 from namestore.monitor.metrics import Figures, serving
-from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in
-from namestore.monitor.settings import Settings
+from namestore.monitor.plan import Action, Host, ObservedCluster, Planner, Verb, leader_in
+from namestore.monitor.settings import MonitorSettings
 
 LOOK_EVERY_S = 2.0
 _STATUS_S = 2.0
@@ -34,7 +34,7 @@ _CHANGE_S = 8.0
 _COMMANDS_MAX = 64
 
 
-class Event(NamedTuple):
+class MonitorEvent(NamedTuple):
     """Something that the monitor reports.
 
     Attributes:
@@ -67,7 +67,7 @@ class Event(NamedTuple):
         }[self.state]
 
 
-class _Command(NamedTuple):
+class _RunningCommand(NamedTuple):
     """A `create` or `destroy` that runs in a thread, and its start in monotonic seconds."""
 
     action: Action
@@ -91,10 +91,10 @@ class Monitor:
 
     def __init__(
         self,
-        settings: Settings,
+        settings: MonitorSettings,
         endpoints: str | Sequence[str],
         access: Mapping[str, Any],
-        report: Callable[[Event], None],
+        report: Callable[[MonitorEvent], None],
         *,
         dry_run: bool = False,
     ) -> None:
@@ -102,13 +102,13 @@ class Monitor:
         self._dry_run = dry_run
         self._endpoints = parse_endpoints(endpoints)
         self._planner = Planner(settings)
-        self._hosts = Hosts(settings.hosts, settings.directory)
+        self._hosts = HostsCommand(settings.hosts, settings.directory)
         # None until the first `list` has ended. It may be the only source of a region.
         self._listed: Mapping[str, Host] | None = None if settings.hosts else {}
         self._list_at = -math.inf
         self._threads = ThreadPoolExecutor(_COMMANDS_MAX)
         self._listing: Future[dict[str, Host]] | None = None
-        self._commands: tuple[_Command, ...] = ()
+        self._commands: tuple[_RunningCommand, ...] = ()
         self._failed_commands = 0
         # Of the last look that found a leader. The time is in seconds since the epoch.
         self._looked_at = 0.0
@@ -159,21 +159,21 @@ class Monitor:
             answers = self._statuses()
         statuses = {status.node_id: status for status in answers.values()}
         if not statuses:
-            self._planner.decide(View(time.monotonic(), {}, {}))
+            self._planner.decide(ObservedCluster(time.monotonic(), {}, {}))
             return False
         if leader := leader_in(statuses):
             self._looked_at, self._members = time.time(), leader.require_raft().members
         if self._listed is None:
             return False
-        step = self._planner.decide(View(time.monotonic(), statuses, self._listed))
+        step = self._planner.decide(ObservedCluster(time.monotonic(), statuses, self._listed))
         if isinstance(step, str):
-            self._say_once(Event("waits", None, step))
+            self._say_once(MonitorEvent("waits", None, step))
             return False
         if self._dry_run:
-            self._say_once(Event("would", step, step.reason))
+            self._say_once(MonitorEvent("would", step, step.reason))
             return False
         self._said = ""
-        self._report(Event("begins", step, step.reason))
+        self._report(MonitorEvent("begins", step, step.reason))
         try:
             address = next(address for address, status in answers.items() if status is leader)
             with NameStore(address, timeout=_CHANGE_S, **self._access) as store:
@@ -185,7 +185,9 @@ class Monitor:
             self._end(step, None)
         else:
             self._planner.begin(step)
-            self._commands += (_Command(step, self._threads.submit(command), time.monotonic()),)
+            self._commands += (
+                _RunningCommand(step, self._threads.submit(command), time.monotonic()),
+            )
         return True
 
     def _carry_out(self, action: Action, store: NameStore) -> Callable[[], Host | None] | None:
@@ -223,9 +225,9 @@ class Monitor:
         self._failed_commands += isinstance(result, HostsFailed)
         self._said = ""
         if isinstance(result, NamestoreError):
-            self._report(Event("failed", action, result.message))
+            self._report(MonitorEvent("failed", action, result.message))
         else:
-            self._report(Event("done", action, ""))
+            self._report(MonitorEvent("done", action, ""))
 
     def _end_commands(self) -> None:
         for command in [each for each in self._commands if each.result.done()]:
@@ -247,7 +249,7 @@ class Monitor:
             except HostsFailed as error:
                 self._listed = {}
                 self._failed_commands += 1
-                self._report(Event("failed", None, error.message))
+                self._report(MonitorEvent("failed", None, error.message))
             self._listing, self._list_at = None, time.monotonic() + 2 * self._settings.stable_for
 
     def _statuses(self) -> dict[str, NodeStatus]:
@@ -256,7 +258,9 @@ class Monitor:
         found = {each.endpoint: each.node for each in answers if each.node is not None}
         ids = {found[each].cluster_id for each in self._endpoints if each in found} - {""}
         if len(ids) > 1:
-            self._say_once(Event("waits", None, "the endpoints belong to different clusters"))
+            self._say_once(
+                MonitorEvent("waits", None, "the endpoints belong to different clusters")
+            )
             return {}
         if ids and self._cluster_id not in ids:  # the first answer, or a restored cluster
             self._cluster_id, self._planner = ids.pop(), Planner(self._settings)
@@ -267,7 +271,7 @@ class Monitor:
             if status.cluster_id in (self._cluster_id, "")
         }
         if not found:
-            self._say_once(Event("waits", None, f"no node answers: {_first_error(answers)}"))
+            self._say_once(MonitorEvent("waits", None, f"no node answers: {_first_error(answers)}"))
             return {}
         rafts = (status.require_raft() for status in found.values())
         newest = max(rafts, key=lambda raft: (raft.term, raft.commit_index))
@@ -279,7 +283,7 @@ class Monitor:
             self._addresses, self._store = addresses, NameStore(addresses, **self._access)
         return found
 
-    def _say_once(self, event: Event) -> None:
+    def _say_once(self, event: MonitorEvent) -> None:
         if str(event) != self._said:
             self._said = str(event)
             self._report(event)

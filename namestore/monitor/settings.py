@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from namestore._config import REPLICAS_MAX, Table, read_toml, unusable_node_id
+from namestore._config import REPLICAS_MAX, TomlTable, read_toml, unusable_node_id
 
 # One place stays free for the replacement of a voter.
 _SCALED_MAX = REPLICAS_MAX - 1
@@ -22,7 +22,7 @@ class Replicas(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class MonitorSettings:
     """What the monitor does. Times are in seconds. The file sets the attributes up to `replicas`.
 
     Attributes:
@@ -52,19 +52,19 @@ class Settings:
     directory: Path = Path()
 
 
-def load(path: Path) -> Settings:
+def load(path: Path) -> MonitorSettings:
     """Reads and checks a monitor.toml.
 
     Raises:
         ConfigError: The file is invalid. The message names the key, its value and the remedy.
     """
     directory = path.absolute().parent
-    top = Table(read_toml(path, "deploy/monitor.example.toml"), f"{path}:", directory)
+    top = TomlTable(read_toml(path, "deploy/monitor.example.toml"), f"{path}:", directory)
     if top.has("cluster"):
         top.refuse("cluster", "this is a cluster.toml; give a monitor.toml, and --endpoints")
     regions = 'write a list of regions, such as ["us-east", "eu-west"]'
     command = 'write a command and its arguments, such as ["./hosts.sh"]'
-    settings = Settings(
+    settings = MonitorSettings(
         leader_regions=top.one_or_more("leader_regions", regions, ()),
         dead_after=top.duration("dead_after", "10m", "1m", "30d")
         if top.has("dead_after")
@@ -86,7 +86,7 @@ def load(path: Path) -> Settings:
     return settings
 
 
-def _replicas(top: Table) -> dict[str, Replicas]:
+def _replicas(top: TomlTable) -> dict[str, Replicas]:
     regions = top.table("replicas")
     if regions is None:
         return {}

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from namestore.core.names import shown
 from namestore.core.policy import KeyKind, Policy, PolicyReason
 from namestore.errors import InvalidRequest
-from namestore.policy.judge import Judge, Judged, Refusal
+from namestore.policy.judge import Judge, Judged, PolicyRefusal
 from namestore.policy.reserved import fold
 
 __all__ = ["Conflict", "Finding", "check"]
@@ -71,7 +71,7 @@ def _check(policy: Policy, labels: Iterable[str]) -> Iterator[Finding]:
     first_by_key: dict[str, str] = {}
     for name in labels:
         judged = judge.judge(name)
-        if isinstance(judged, Refusal):
+        if isinstance(judged, PolicyRefusal):
             yield _refused(name, judged)
         elif first := _first_in_the_way(first_by_key, name, judged):
             yield _excluded(judge, name, judged, first)
@@ -93,7 +93,7 @@ def _first_in_the_way(first_by_key: dict[str, str], name: str, judged: Judged) -
     return None
 
 
-def _refused(name: str, refusal: Refusal) -> Finding:
+def _refused(name: str, refusal: PolicyRefusal) -> Finding:
     reserved = refusal.reason is PolicyReason.RESERVED_WORD
     conflict = Conflict.RESERVED if reserved else Conflict.INVALID
     return Finding(conflict, name, refusal.word, refusal.message)

@@ -15,7 +15,7 @@ from namestore.client.values import NameRecord, rows_in
 from namestore.core.names import is_name
 from namestore.errors import Refused
 from namestore.protect.install import Installed, Say
-from namestore.reconcile._progress import Step
+from namestore.reconcile._progress import StepProgress
 
 _CALLS_AT_ONCE = 32
 # How long to wait for the claims that were made for the former owners.
@@ -32,7 +32,11 @@ def hand_over(
 
     The comparison that follows reports what the registry refuses. Repeating is safe.
     """
-    until, step, count = time.monotonic() + _WAITING_SECONDS, Step(say, "changing owners"), 0
+    until, step, count = (
+        time.monotonic() + _WAITING_SECONDS,
+        StepProgress(say, "changing owners"),
+        0,
+    )
 
     def change(name: str, owner: str, record: NameRecord | None) -> bool:
         while record and (former := _former_owner(installed, name, owner, record)):

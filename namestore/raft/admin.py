@@ -39,7 +39,7 @@ from namestore.raft.messages import AdminForward, AdminResult, RequestNumbers
 from namestore.raft.proposals import why_unavailable
 from namestore.raft.raft import CAUGHT_UP_ENTRIES, Raft
 from namestore.raft.read_index import Read, ReadIndex
-from namestore.raft.settings import Settings
+from namestore.raft.settings import RaftSettings
 
 # The possible errors of a request, by the reason that nodes send to each other.
 _ERRORS: dict[str, type[NamestoreError]] = {
@@ -156,7 +156,7 @@ class _Forwarded:
 
 
 @dataclass(slots=True)
-class _Change:
+class _MembershipChange:
     """The membership change in progress on this leader.
 
     Attributes:
@@ -181,7 +181,7 @@ class Admin:
     """The admin requests of one node. Not thread-safe: only the Raft thread uses it."""
 
     def __init__(
-        self, raft: Raft, reads: ReadIndex, numbers: RequestNumbers, settings: Settings
+        self, raft: Raft, reads: ReadIndex, numbers: RequestNumbers, settings: RaftSettings
     ) -> None:
         self._raft = raft
         self._reads = reads
@@ -192,7 +192,7 @@ class Admin:
         self._clock = settings.seams.clock
         self._forwarded: dict[int, _Forwarded] = {}
         self._transfers: list[tuple[float, int, AdminDone]] = []
-        self._change: _Change | None = None
+        self._change: _MembershipChange | None = None
 
     def request(self, request: AdminRequest, timeout: float, done: AdminDone) -> None:
         """Executes a request or forwards it to the leader. Calls `done` once, by the deadline."""
@@ -511,9 +511,9 @@ class Admin:
 
     def _begin_change(
         self, request: AdminRequest, membership: Membership, deadline: float, done: AdminDone
-    ) -> _Change:
+    ) -> _MembershipChange:
         index = self._propose(membership)
-        self._change = _Change(request, deadline, self._raft.term, [done], index)
+        self._change = _MembershipChange(request, deadline, self._raft.term, [done], index)
         return self._change
 
     def _propose(self, membership: Membership) -> int:
@@ -538,7 +538,7 @@ class Admin:
             else:
                 self._end_change(raft.membership)
 
-    def _promote(self, change: _Change) -> None:
+    def _promote(self, change: _MembershipChange) -> None:
         """Makes the newcomer a voter or a replica once it has caught up.
 
         The leader ignores acknowledgements from before both connections showed the same data

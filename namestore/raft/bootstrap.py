@@ -125,7 +125,7 @@ class JoinDiagnostics:
         is_new: Whether the log is empty.
         counts: Whether this data directory is a voter or a replica in `membership`.
         refusals: Node id to the reason why this node and that one refuse each other.
-        waits: See `Identity.waits`.
+        waits: See `NodeIdentity.waits`.
     """
 
     own: Member

@@ -11,7 +11,7 @@ from collections import deque
 from enum import Enum
 
 
-class Phase(Enum):
+class ReplicationPhase(Enum):
     """How the leader sends entries to a follower."""
 
     PROBE = "probe"  # the follower's log is unknown: send one message, then wait for the answer
@@ -19,7 +19,7 @@ class Phase(Enum):
     SNAPSHOT = "snapshot"  # the log lacks entries that the follower needs: it fetches a snapshot
 
 
-class Progress:
+class FollowerProgress:
     """The replication progress of one follower.
 
     Attributes:
@@ -49,7 +49,7 @@ class Progress:
     def __init__(self, next_index: int, now: float) -> None:
         self.match = 0
         self.next_index = next_index
-        self.phase = Phase.PROBE
+        self.phase = ReplicationPhase.PROBE
         self.probe_sent = False
         self._probed_at = now
         self._probes = 0
@@ -61,13 +61,13 @@ class Progress:
 
     def may_send(self, bytes_max: int, messages_max: int) -> bool:
         """Whether the window allows another message with entries."""
-        if self.phase is Phase.REPLICATE:
+        if self.phase is ReplicationPhase.REPLICATE:
             return self._in_flight_bytes < bytes_max and len(self._in_flight) < messages_max
-        return self.phase is Phase.PROBE and not self.probe_sent
+        return self.phase is ReplicationPhase.PROBE and not self.probe_sent
 
     def sent(self, last_index: int, size: int, now: float) -> None:
         """Records a message that was sent, with entries up to `last_index`."""
-        if self.phase is Phase.REPLICATE:
+        if self.phase is ReplicationPhase.REPLICATE:
             self.next_index = last_index + 1
             self._in_flight.append((last_index, size))
             self._in_flight_bytes += size
@@ -87,8 +87,8 @@ class Progress:
     def acknowledged(self, index: int) -> None:
         """Records that the follower has durable entries up to `index`."""
         self.match = max(self.match, index)
-        if self.phase is not Phase.REPLICATE:
-            self._become(Phase.REPLICATE, self.match + 1)
+        if self.phase is not ReplicationPhase.REPLICATE:
+            self._become(ReplicationPhase.REPLICATE, self.match + 1)
             return
         self.next_index = max(self.next_index, self.match + 1)
         while self._in_flight and self._in_flight[0][0] <= self.match:
@@ -105,13 +105,13 @@ class Progress:
             False if the rejection answers an outdated message. It must not move `next_index` back:
             two rejections of one gap would send the same entries twice.
         """
-        if self.phase is Phase.SNAPSHOT:
+        if self.phase is ReplicationPhase.SNAPSHOT:
             return False
         if prev_index <= self.match:
             return False
-        if self.phase is Phase.PROBE and prev_index != self.next_index - 1:
+        if self.phase is ReplicationPhase.PROBE and prev_index != self.next_index - 1:
             return False
-        self._become(Phase.PROBE, max(self.match + 1, min(next_index, prev_index)))
+        self._become(ReplicationPhase.PROBE, max(self.match + 1, min(next_index, prev_index)))
         return True
 
     def has_lost(self, prev_index: int) -> bool:
@@ -119,7 +119,7 @@ class Progress:
 
         After a disconnect the leader probes the follower at the last entry that it acknowledged.
         """
-        asked = self.phase is Phase.PROBE and prev_index == self.next_index - 1
+        asked = self.phase is ReplicationPhase.PROBE and prev_index == self.next_index - 1
         return asked and 0 < prev_index == self.match
 
     def forget(self) -> None:
@@ -132,20 +132,20 @@ class Progress:
         A follower that has not answered in this term may have all entries. Its probe stays at
         `next_index`, which begins at the end of the log.
         """
-        if self.phase is not Phase.SNAPSHOT:
-            self._become(Phase.PROBE, self.match + 1 if self.match else self.next_index)
+        if self.phase is not ReplicationPhase.SNAPSHOT:
+            self._become(ReplicationPhase.PROBE, self.match + 1 if self.match else self.next_index)
         self.probe_sent = False
 
     def needs_snapshot(self) -> None:
         """Waits for a snapshot, because the log lacks entries that the follower needs."""
-        self._become(Phase.SNAPSHOT, self.next_index)
+        self._become(ReplicationPhase.SNAPSHOT, self.next_index)
 
     def installed(self, index: int) -> None:
         """Records that the follower has installed a snapshot of the entries up to `index`."""
         self.match = max(self.match, index)
-        self._become(Phase.PROBE, self.match + 1)
+        self._become(ReplicationPhase.PROBE, self.match + 1)
 
-    def _become(self, phase: Phase, next_index: int) -> None:
+    def _become(self, phase: ReplicationPhase, next_index: int) -> None:
         self.phase = phase
         self.next_index = next_index
         self.probe_sent = False

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
 
-from namestore._engine import ProposalDone, Step
+from namestore._engine import CommandStep, ProposalDone
 from namestore._logs import get_logger
 from namestore.core.commands import (
     Close,
@@ -82,7 +82,7 @@ class Proposal:
     attempted: bool = False
     repeated: bool = False
     answered: bool = False
-    steps: list[Step] | None = None
+    steps: list[CommandStep] | None = None
 
 
 class Proposals:
@@ -115,7 +115,7 @@ class Proposals:
         # checked only when one may have expired.
         self._due_at = inf
         # For traced proposals in the log that are not synced yet: the time they were appended.
-        self._unsynced: list[tuple[float, list[Step]]] = []
+        self._unsynced: list[tuple[float, list[CommandStep]]] = []
 
     @property
     def idle(self) -> bool:
@@ -216,7 +216,7 @@ class Proposals:
     def synced(self) -> None:
         """Ends the "sync" step of traced proposals after a sync of the log."""
         for appended_at, steps in self._unsynced:
-            steps.append(Step("sync", self._raft.node_id, appended_at, self._clock()))
+            steps.append(CommandStep("sync", self._raft.node_id, appended_at, self._clock()))
         self._unsynced.clear()
 
     def _forward(self, leader_id: str, batch: list[Proposal], now: float) -> None:
@@ -232,7 +232,7 @@ class Proposals:
     def on_forward(self, peer: str, message: Forward) -> None:
         """Handles commands that another node has forwarded."""
         number, commands, arrived_at = message.request, message.commands, self._clock()
-        steps: list[Step] | None = [] if message.traced else None
+        steps: list[CommandStep] | None = [] if message.traced else None
         if self._numbers.is_repeated(peer, number):
             return  # a refusal would say that the first message's commands were not applied
 
@@ -278,7 +278,7 @@ class Proposals:
         for proposal in proposals:
             if proposal.steps and proposal.steps[-1].name == "sync":  # this node appended it
                 _, node_id, _, synced_at = proposal.steps[-1]
-                proposal.steps.append(Step("commit", node_id, synced_at, self._clock()))
+                proposal.steps.append(CommandStep("commit", node_id, synced_at, self._clock()))
             end = start + len(proposal.commands)
             self._answer(proposal, list(decisions[start:end]))
             start = end
@@ -433,14 +433,16 @@ def why_unavailable(raft: Raft) -> NamestoreError:
     )
 
 
-def _decode_steps(message: ForwardResult, leader_id: str, sent_at: float, now: float) -> list[Step]:
+def _decode_steps(
+    message: ForwardResult, leader_id: str, sent_at: float, now: float
+) -> list[CommandStep]:
     """Converts the leader's steps to this node's clock, assuming equal latency both ways."""
     arrived_at = (sent_at + now - message.took_us / 1e6) / 2
     steps = [
-        Step(name, leader_id, arrived_at + began / 1e6, arrived_at + ended / 1e6)
+        CommandStep(name, leader_id, arrived_at + began / 1e6, arrived_at + ended / 1e6)
         for name, began, ended in message.steps
     ]
-    return [*steps, Step("forward", leader_id, sent_at, now)]
+    return [*steps, CommandStep("forward", leader_id, sent_at, now)]
 
 
 def _unknown() -> OutcomeUnknown:

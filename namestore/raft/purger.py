@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 
 from namestore._logs import get_logger
-from namestore.raft.settings import Settings
+from namestore.raft.settings import RaftSettings
 
 # Pauses while readers keep old files, and after an error.
 _WAIT_S, _AFTER_FAILURE_S = 0.5, 60.0
@@ -31,7 +31,7 @@ class Purger:
         droppable_through: Returns the last entry that the log may drop.
     """
 
-    def __init__(self, settings: Settings, droppable_through: Callable[[], int]) -> None:
+    def __init__(self, settings: RaftSettings, droppable_through: Callable[[], int]) -> None:
         self._seams, self._timing = settings.seams, settings.timing
         self._droppable_through = droppable_through
         # The entry up to which the purge under way reaches.

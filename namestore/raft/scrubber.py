@@ -13,7 +13,7 @@ from functools import partial
 
 from namestore._logs import get_logger
 from namestore.errors import DiskDamaged
-from namestore.raft.settings import Settings
+from namestore.raft.settings import RaftSettings
 
 # For the log and for the state, on average: each file is read at once, and a pause follows.
 _BYTES_PER_S = 1024 * 1024
@@ -29,7 +29,7 @@ class Scrubber:
         droppable_through: Returns the last entry that the log may drop.
     """
 
-    def __init__(self, settings: Settings, droppable_through: Callable[[], int]) -> None:
+    def __init__(self, settings: RaftSettings, droppable_through: Callable[[], int]) -> None:
         self._settings = settings
         self._seams = settings.seams
         self._droppable_through = droppable_through

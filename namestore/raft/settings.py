@@ -64,7 +64,7 @@ class Bounds:
         log_bytes: The size of the applied commands between two compactions of the log.
         replay_s: The time spent on executing entries, in seconds, after which the state is flushed.
             A restart repeats the entries since the last flush.
-        chunk_bytes: The size of a piece of a snapshot in one message.
+        chunk_bytes: The size of a chunk of a snapshot in one message.
     """
 
     message_bytes: int = 512 * 1024
@@ -131,7 +131,7 @@ THIS_RELEASE = Formats(oldest=ENTRY_VERSION, newest=ENTRY_VERSION, preferred=ENT
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class NodeIdentity:
     """The identity of a node, and the cluster in its configuration.
 
     Attributes:
@@ -151,10 +151,10 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class RaftSettings:
     """All settings of a node."""
 
-    identity: Identity
+    identity: NodeIdentity
     seams: Seams
     timing: Timing = field(default_factory=Timing)
     bounds: Bounds = field(default_factory=Bounds)

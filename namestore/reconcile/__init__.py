@@ -17,7 +17,7 @@ from functools import partial
 
 from namestore.client.sync_client import NameStore
 from namestore.client.values import several
-from namestore.core.limits import CLAIM_LABEL
+from namestore.core.limits import LABEL_OR_CLAIM_ID
 from namestore.errors import InvalidRequest, PermissionDenied
 from namestore.reconcile._comparison import Scope
 from namestore.reconcile._report import Difference, Kind, Report
@@ -138,7 +138,7 @@ def _read(rows: _Rows | Callable[[], _Rows], database: str, add: AddPage) -> Non
 def _checked_databases(databases: Collection[str] | None) -> frozenset[str] | None:
     if databases is None:
         return None
-    if isinstance(databases, str) or not all(map(CLAIM_LABEL.fullmatch, databases)):
+    if isinstance(databases, str) or not all(map(LABEL_OR_CLAIM_ID.fullmatch, databases)):
         raise InvalidRequest(
             f"databases is {databases!r}; give a list of their names, such as ['eu']. A name has 1 "
             "to 64 of A-Z, a-z, 0-9, '.', '_' and '-'",

@@ -18,11 +18,11 @@ from typing import TypeVar
 from namestore.client.sync_client import NameStore
 from namestore.client.values import Adoption, NameRecord
 from namestore.errors import PermissionDenied, WrongDatabase
-from namestore.reconcile._labels import Labels
-from namestore.reconcile._progress import Step
+from namestore.reconcile._labels import ComparedDatabases
+from namestore.reconcile._progress import StepProgress
 from namestore.reconcile._report import Difference, Kind
-from namestore.reconcile._scratch import Answer, Scratch
-from namestore.reconcile._source import Row, RowSource, pages
+from namestore.reconcile._scratch import AdoptionAnswer, Scratch
+from namestore.reconcile._source import RowSource, SourceRow, pages
 
 T = TypeVar("T")
 
@@ -37,7 +37,10 @@ _KINDS = {each.value: each for each in Kind} | {"registered": Kind.MISSING}
 
 
 def in_pages(
-    source: RowSource, rows: Iterable[Row], send: Callable[[list[Row]], T], step: Step
+    source: RowSource,
+    rows: Iterable[SourceRow],
+    send: Callable[[list[SourceRow]], T],
+    step: StepProgress,
 ) -> Iterator[T]:
     """Calls `send` in threads for each page. Yields the results in order."""
     sent: deque[tuple[Future[T], set[str], int]] = deque()
@@ -66,13 +69,13 @@ def rough_form(name: str) -> str:
 
 def adopt(
     names: NameStore,
-    labels: Labels,
-    rows: Sequence[Row],
+    labels: ComparedDatabases,
+    rows: Sequence[SourceRow],
     *,
     may_override: bool,
     dry_run: bool,
     timeout: float | None = None,
-) -> list[tuple[Row, Adoption]]:
+) -> list[tuple[SourceRow, Adoption]]:
     """Sends a page. Returns each row with its result."""
     if not rows:
         return []
@@ -93,17 +96,17 @@ def adopt(
     return list(zip(rows, results, strict=True))
 
 
-def answer_in(result: Adoption) -> Answer:
+def answer_in(result: Adoption) -> AdoptionAnswer:
     """Returns what a report needs of a result."""
     is_shared = result.outcome == "shared"
     holder = result.record if is_shared or result.refusal == "taken" else None
     reason = "" if is_shared else result.refusal
     other = result.other, holder.owner if holder else None
-    return Answer(result.outcome, result.name, reason, result.detail, *other)
+    return AdoptionAnswer(result.outcome, result.name, reason, result.detail, *other)
 
 
 def difference_of(
-    row: Row, answer: Answer, record: NameRecord | None = None, *, is_done: bool
+    row: SourceRow, answer: AdoptionAnswer, record: NameRecord | None = None, *, is_done: bool
 ) -> Difference:
     """Describes a row whose owner did not hold its name."""
     return Difference(
@@ -126,14 +129,14 @@ class Prediction:
     def __init__(self, names: NameStore, prefix: str, scratch: Scratch) -> None:
         self._names, self._prefix, self._scratch = names, prefix, scratch
 
-    def answer(self, row: Row, result: Adoption) -> Answer:
+    def answer(self, row: SourceRow, result: Adoption) -> AdoptionAnswer:
         """Returns the answer of a real run. Call it in the order of the rows."""
         scratch, answer, owner = self._scratch, answer_in(result), row.owner or ""
         if holder := scratch.taker(result.name):
             if holder[1] == owner:
-                return Answer("present", result.name)
+                return AdoptionAnswer("present", result.name)
             outcome, reason = ("shared", "") if self._may_override else ("refused", "taken")
-            return Answer(outcome, result.name, reason, "", *holder)
+            return AdoptionAnswer(outcome, result.name, reason, "", *holder)
         keys = [f" {key}" for key in result.keys]  # unlike any name
         if answer.outcome == "registered" or answer.reason == "owner_limit":
             if similar := next(filter(None, map(scratch.taker, keys)), None):
@@ -146,9 +149,9 @@ class Prediction:
                 scratch.count_name(owner)
         return answer
 
-    def _against_policy(self, result: Adoption, reason: str, other: str) -> Answer:
+    def _against_policy(self, result: Adoption, reason: str, other: str) -> AdoptionAnswer:
         outcome = "adopted" if self._may_override else "refused"
-        return Answer(outcome, result.name, reason, other_name=other)
+        return AdoptionAnswer(outcome, result.name, reason, other_name=other)
 
     @cached_property
     def _may_override(self) -> bool:

@@ -15,7 +15,7 @@ from namestore.client.values import NameRecord, NodeStatus
 from namestore.errors import InvalidRequest, RevisionCompacted
 from namestore.reconcile._report import Difference, Kind, places
 from namestore.reconcile._scratch import Case
-from namestore.reconcile._source import Row, RowSource
+from namestore.reconcile._source import RowSource, SourceRow
 
 # Lost machines may never answer.
 _STATUS_SECONDS = 5.0
@@ -36,16 +36,16 @@ class Scope:
 
 
 @dataclass(slots=True)
-class Verdict:
+class ComparedName:
     """The result for one name. `unrecorded` has the rows to register, or to record as sharing."""
 
     differences: list[Difference] = field(default_factory=list)
-    unrecorded: list[Row] = field(default_factory=list)
-    matching: Row | None = None
+    unrecorded: list[SourceRow] = field(default_factory=list)
+    matching: SourceRow | None = None
     skipped: int = 0
 
 
-class Comparison:
+class RowComparer:
     """Compares names with rows that are read from now on, or were read after `as_of`."""
 
     def __init__(self, names: NameStore, scope: Scope, as_of: datetime | None) -> None:
@@ -67,11 +67,11 @@ class Comparison:
             old = (each.create_revision for each in records if each.create_time < as_of)
             self._old_revision = max([self._old_revision, *old])
 
-    def compare(self, case: Case, record: NameRecord | None) -> Verdict:
+    def compare(self, case: Case, record: NameRecord | None) -> ComparedName:
         """Compares the rows of a name with its present record. Threads can call it."""
-        verdict = Verdict()
+        verdict = ComparedName()
         copies = Counter((row.name, row.owner, row.database) for row in case.rows)
-        owners: dict[str | None, Row] = {}
+        owners: dict[str | None, SourceRow] = {}
         for row in case.rows:
             first = owners.setdefault(row.owner, row)
             has_copy = copies.pop((row.name, row.owner, row.database), 0) > 1
@@ -89,7 +89,9 @@ class Comparison:
         verdict.skipped += len(others) - len(verdict.unrecorded) + (not record and not case.rows)
         return verdict
 
-    def _compare_holder(self, case: Case, record: NameRecord, verdict: Verdict) -> Row | None:
+    def _compare_holder(
+        self, case: Case, record: NameRecord, verdict: ComparedName
+    ) -> SourceRow | None:
         """Returns the row that should take the holder's place, if there is one."""
         holders = [row for row in case.rows if row.owner in (None, record.owner)]
         recorded = places(record) or [""]
@@ -124,7 +126,12 @@ class Comparison:
         return heir
 
     def _without_row(
-        self, case: Case, record: NameRecord, owner: str, databases: list[str], verdict: Verdict
+        self,
+        case: Case,
+        record: NameRecord,
+        owner: str,
+        databases: list[str],
+        verdict: ComparedName,
     ) -> None:
         difference = Difference(Kind.WITHOUT_ROW, record.name, None, record, other_owner=owner)
         if owner != record.owner:  # during a move, it also shares the name in another database
@@ -135,12 +142,12 @@ class Comparison:
             difference.problem = "Another database may have a row with this name."
         self._note(case, record, difference, verdict)
 
-    def _compare_databases(self, rows: list[Row], record: NameRecord) -> Difference | None:
+    def _compare_databases(self, rows: list[SourceRow], record: NameRecord) -> Difference | None:
         """Compares a record with the databases of its holder's rows, if it has a row anywhere."""
         own, recorded = self._scope.databases, places(record)
         unread = [each for each in recorded if own is not None and each not in own]
         found = list(dict.fromkeys((*(row.database for row in rows), *unread)))
-        row = rows[0] if rows else Row(0, record.name, None, "")
+        row = rows[0] if rows else SourceRow(0, record.name, None, "")
         if not record.moving_from:
             if not rows or "" in found or found == recorded:
                 return None
@@ -157,7 +164,9 @@ class Comparison:
         difference.other_database = others[-1] if others else ""
         return difference
 
-    def _note(self, case: Case, record: NameRecord, found: Difference, verdict: Verdict) -> None:
+    def _note(
+        self, case: Case, record: NameRecord, found: Difference, verdict: ComparedName
+    ) -> None:
         is_unlisted = found.kind is Kind.WRONG_DATABASE and found.row_database not in places(record)
         if not self._is_recent(case, record):
             verdict.differences.append(found)
@@ -187,7 +196,7 @@ class Comparison:
         except RevisionCompacted:
             return True
 
-    def _was_given_up(self, case: Case, row: Row, record: NameRecord | None) -> bool:
+    def _was_given_up(self, case: Case, row: SourceRow, record: NameRecord | None) -> bool:
         """Returns True if a row may have released or changed its name after `as_of`."""
         # A closed cluster frees a name only by expiry, perhaps because its confirmation is lost.
         if self._as_of is None or self.is_closed:
@@ -198,7 +207,9 @@ class Comparison:
         )
 
 
-def _differs(row: Row, kind: Kind, record: NameRecord | None, problem: str = "") -> Difference:
+def _differs(
+    row: SourceRow, kind: Kind, record: NameRecord | None, problem: str = ""
+) -> Difference:
     holder = record.owner if record else None
     return Difference(
         kind, row.name, row.owner, record, False, problem, row.database, other_owner=holder

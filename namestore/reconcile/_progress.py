@@ -10,7 +10,7 @@ Say = Callable[[str], None]
 _EVERY_SECONDS = 5.0
 
 
-class Step:
+class StepProgress:
     """Counts the work of one step. With a total, it estimates the remaining time."""
 
     def __init__(self, say: Say, title: str, total: int = 0) -> None:

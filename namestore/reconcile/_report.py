@@ -165,7 +165,7 @@ class Differences:
 
 
 @dataclass(slots=True)
-class _Group:
+class _DifferenceGroup:
     count: int = 0
     examples: list[Difference] = field(default_factory=list)
 
@@ -188,7 +188,7 @@ class Report:
     def __init__(self) -> None:
         self.rows = self.matching = self.skipped = self.conflicts = 0
         self.differences, self.remaining = Differences(), Differences()
-        self._groups: dict[tuple[Kind, str, bool], _Group] = {}
+        self._groups: dict[tuple[Kind, str, bool], _DifferenceGroup] = {}
 
     def add(self, difference: Difference) -> None:
         """Adds a difference, which must not change afterwards."""
@@ -197,7 +197,7 @@ class Report:
             self.remaining.append(difference)
             self.conflicts += bool(difference.problem) or difference.kind not in _FIXABLE
         key = difference.kind, difference.reason, difference.fixed
-        group = self._groups.get(key) or self._groups.setdefault(key, _Group())
+        group = self._groups.get(key) or self._groups.setdefault(key, _DifferenceGroup())
         group.count += 1
         if group.count <= _EXAMPLES:
             group.examples.append(difference)

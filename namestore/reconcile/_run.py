@@ -28,12 +28,12 @@ from namestore.reconcile._adoption import (
     difference_of,
     in_pages,
 )
-from namestore.reconcile._comparison import Comparison, Scope
-from namestore.reconcile._labels import Labels
-from namestore.reconcile._progress import Say, Step
+from namestore.reconcile._comparison import RowComparer, Scope
+from namestore.reconcile._labels import ComparedDatabases
+from namestore.reconcile._progress import Say, StepProgress
 from namestore.reconcile._report import Difference, Differences, Kind, Report, database_of, places
 from namestore.reconcile._scratch import Queue, Scratch
-from namestore.reconcile._source import Row, RowSource, pages
+from namestore.reconcile._source import RowSource, SourceRow, pages
 
 # For the questions and repairs that need a call for each name.
 _CALLS_AT_ONCE = 32
@@ -59,10 +59,10 @@ class Run:
     ) -> None:
         self._names, self._prefix, self._source = names, prefix, source
         self._scope, self._scratch, self._as_of = scope, scratch, as_of
-        self._step = partial(Step, say)
-        self.labels = Labels(names, prefix[:-1], source, scope.databases)
+        self._step = partial(StepProgress, say)
+        self.labels = ComparedDatabases(names, prefix[:-1], source, scope.databases)
         self._adopt = partial(adopt, names, self.labels, may_override=source.may_adopt)
-        self._comparison = Comparison(names, scope, as_of)
+        self._comparison = RowComparer(names, scope, as_of)
         self.has_current_rows = self._comparison.has_current_rows
         self.report = Report()
 
@@ -169,7 +169,7 @@ class Run:
         is_in_doubt = self._source.is_live and (found or scratch.size("add"))
         return self._without_changed_rows(found) if is_in_doubt else found
 
-    def _ask(self, step: Step, *, predicts: bool) -> None:
+    def _ask(self, step: StepProgress, *, predicts: bool) -> None:
         """Only the registry knows the stored form of a name."""
         prediction = Prediction(self._names, self._prefix, self._scratch)
         send = partial(self._adopt, dry_run=True)
@@ -245,8 +245,8 @@ class Run:
                         scratch.found_sharer(result.name, row.owner)
 
     def _send_page(
-        self, rows: Sequence[Row], *, is_retry: bool, attempts: int = _ATTEMPTS
-    ) -> tuple[list[tuple[Row, Adoption]], Sequence[Row], int]:
+        self, rows: Sequence[SourceRow], *, is_retry: bool, attempts: int = _ATTEMPTS
+    ) -> tuple[list[tuple[SourceRow, Adoption]], Sequence[SourceRow], int]:
         """Returns the results, the rows to try again, and the number of rows that are gone."""
         timeout = LOCKED_SECONDS if self._source.locks else None
         try:
@@ -262,7 +262,7 @@ class Run:
         self,
         repair: Callable[[NameStore, Difference], None],
         differences: Iterable[Difference],
-        step: Step,
+        step: StepProgress,
     ) -> None:
         def repair_in_turn(of_one_name: list[Difference]) -> None:
             for each in of_one_name:
@@ -293,7 +293,7 @@ def _shares_elsewhere(difference: Difference) -> bool:
     return sum(each.owner == difference.other_owner for each in sharers) > 1
 
 
-def _leaving(labels: Labels, difference: Difference, record: NameRecord) -> str | None:
+def _leaving(labels: ComparedDatabases, difference: Difference, record: NameRecord) -> str | None:
     """Returns the database that must give a name up. None: the record needs another repair."""
     if difference.kind is Kind.WITHOUT_ROW:
         return database_of(difference)
@@ -305,7 +305,7 @@ def _leaving(labels: Labels, difference: Difference, record: NameRecord) -> str 
 
 
 def _correct(
-    labels: Labels, fences: dict[str, int], names: NameStore, difference: Difference
+    labels: ComparedDatabases, fences: dict[str, int], names: NameStore, difference: Difference
 ) -> None:
     """Releases a name, or gives it its row's owner and database, unless it has changed since.
 

@@ -14,8 +14,8 @@ from typing import Any, Literal, NamedTuple
 
 from namestore.client.values import NameRecord
 from namestore.errors import InvalidRequest, Unavailable
-from namestore.reconcile._progress import Step
-from namestore.reconcile._source import Row, RowSource
+from namestore.reconcile._progress import StepProgress
+from namestore.reconcile._source import RowSource, SourceRow
 
 _TABLES = """
     PRAGMA journal_mode = OFF; PRAGMA temp_store = FILE; PRAGMA cache_size = -16000;
@@ -45,7 +45,7 @@ _QUEUED = "FROM queues CROSS JOIN rows ON rows.rowid = queues.row"
 Queue = Literal["new", "ask", "add", "busy"]
 
 
-class Answer(NamedTuple):
+class AdoptionAnswer(NamedTuple):
     """What the registry does, or would do, with a row. See `namestore.Adoption`."""
 
     outcome: str
@@ -69,7 +69,7 @@ class Case(NamedTuple):
     """
 
     name: str
-    rows: list[Row]
+    rows: list[SourceRow]
     revision: int | None
     owners: set[str]
     is_free: bool
@@ -118,7 +118,7 @@ class Scratch:
         self._db.executemany("INSERT INTO held VALUES (?, ?, ?, ?, ?, NULL)", owners())
 
     def read(
-        self, table: Literal["rows", "reread"], source: RowSource, prefix: str, step: Step
+        self, table: Literal["rows", "reread"], source: RowSource, prefix: str, step: StepProgress
     ) -> int:
         """Reads all rows of a source. Returns their number."""
         insert = f"INSERT INTO {table if source.is_sorted else 'unsorted'} VALUES (?, ?, ?, ?)"
@@ -199,7 +199,7 @@ class Scratch:
 
     # -- queues ------------------------------------------------------------------------------------
 
-    def put(self, queue: Queue, rows: Iterable[Row]) -> None:
+    def put(self, queue: Queue, rows: Iterable[SourceRow]) -> None:
         """Adds rows to a queue."""
         self._db.executemany("INSERT INTO queues VALUES (?, ?)", ((queue, r.number) for r in rows))
 
@@ -214,25 +214,27 @@ class Scratch:
         """Returns the number of rows in a queue."""
         return self._value("SELECT count(*) FROM queues WHERE queue = ?", queue)
 
-    def take(self, queue: Queue) -> Iterator[Row]:
+    def take(self, queue: Queue) -> Iterator[SourceRow]:
         """Empties a queue in the order of the rows. A row that is put back meanwhile stays."""
         query = f"SELECT {_ROW} {_QUEUED} WHERE queue = ? AND row > ? ORDER BY row LIMIT 1000"
         last = 0
         while page := self._db.execute(query, (queue, last)).fetchall():
             delete = "DELETE FROM queues WHERE queue = ? AND row BETWEEN ? AND ?"
             self._db.execute(delete, (queue, page[0][0], last := page[-1][0]))
-            yield from starmap(Row, page)
+            yield from starmap(SourceRow, page)
 
     # -- the answers of a dry run ------------------------------------------------------------------
 
-    def add_answer(self, row: Row, answer: Answer) -> None:
+    def add_answer(self, row: SourceRow, answer: AdoptionAnswer) -> None:
         """Stores the answer for a row."""
         self._db.execute("INSERT INTO answers VALUES (?, ?, ?, ?, ?, ?, ?)", (row.number, *answer))
 
-    def answer(self, row: Row) -> Answer:
+    def answer(self, row: SourceRow) -> AdoptionAnswer:
         """Returns the answer for a row. A row that has matched needed none."""
         query = f"SELECT {_ANSWER} FROM answers WHERE row = ?"
-        return Answer(*self._db.execute(query, [row.number]).fetchone() or ("present", row.name))
+        return AdoptionAnswer(
+            *self._db.execute(query, [row.number]).fetchone() or ("present", row.name)
+        )
 
     def taker(self, key: str) -> Any:
         """Returns the name and the owner that would have taken a key, or None."""
@@ -268,7 +270,7 @@ class Scratch:
             matched = [each for each in held if each[2]]
             yield Case(
                 name,
-                sorted({Row(*each[2:]) for each in (*asked, *matched)}),
+                sorted({SourceRow(*each[2:]) for each in (*asked, *matched)}),
                 min((each[0] for each in held), default=None),
                 {each[1] for each in held},
                 is_free=not held and asked[0][1] in ("registered", "adopted"),

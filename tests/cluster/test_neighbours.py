@@ -205,7 +205,7 @@ async def test_sign_ups_overtake_the_slow_checks_of_another_namespace(
                 await asyncio.gather(writes, *checks, return_exceptions=True)
 
 
-def test_adopting_needs_the_right_override_or_evidence(
+def test_adopting_needs_the_right_override_or_the_last_holder(
     callers: dict[str, NameStore], name: str
 ) -> None:
     def adopt(token: str, database: str, **options: bool) -> list[str]:

@@ -20,8 +20,8 @@ import pytest
 from namestore import NameStore
 from namestore.certificates import issue_certificate, make_authority
 from namestore.localcluster.process import free_ports
-from namestore.monitor.run import Event, Monitor
-from namestore.monitor.settings import Settings
+from namestore.monitor.run import Monitor, MonitorEvent
+from namestore.monitor.settings import MonitorSettings
 from tests.support.callers import Load
 from tests.support.cluster import SERVE_SECONDS, look_up_all
 from tests.support.eventually import eventually
@@ -53,10 +53,10 @@ class Site:
             return {member.node_id for member in store.cluster.members() if member.voter}
 
     @contextmanager
-    def monitored(self) -> Iterator[list[Event]]:
+    def monitored(self) -> Iterator[list[MonitorEvent]]:
         """With shorter times than a monitor.toml allows."""
-        settings = Settings(hosts=self.hook, dead_after=8, stable_for=2, replace_every=0)
-        events: list[Event] = []
+        settings = MonitorSettings(hosts=self.hook, dead_after=8, stable_for=2, replace_every=0)
+        events: list[MonitorEvent] = []
         monitor, stop = (
             Monitor(settings, self.endpoints, self.access, events.append),
             threading.Event(),

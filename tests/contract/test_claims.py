@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 
-from namestore import NameRecord, NameStore, NewClaim, Refusal, embedded
+from namestore import NameRecord, NameStore, Refusal, RequestedClaim, embedded
 from namestore.core.claims import MARKS_MAX
 from namestore.errors import (
     ChangeUnderWay,
@@ -536,11 +536,11 @@ def test_a_rename_without_a_redirect_leaves_no_link_and_passes_no_limit(names: N
 # -- all names of a row ----------------------------------------------------------------------------
 
 
-def row(owner: str, *wanted: str) -> list[NewClaim]:
-    return [NewClaim(uuid4().hex, owner, [name]) for name in wanted]
+def row(owner: str, *wanted: str) -> list[RequestedClaim]:
+    return [RequestedClaim(uuid4().hex, owner, [name]) for name in wanted]
 
 
-def refusals(names: NameStore, claims: list[NewClaim]) -> dict[int, str]:
+def refusals(names: NameStore, claims: list[RequestedClaim]) -> dict[int, str]:
     with pytest.raises(ClaimsRefused) as caught:
         names.claims.claim_all("eu", claims)
     errors = caught.value.errors
@@ -581,8 +581,11 @@ def test_a_refused_row_changes_nothing_and_learns_every_reason(
 
 
 def test_a_claim_takes_the_name_that_an_earlier_one_of_its_row_gives_up(names: NameStore) -> None:
-    give_up, take = NewClaim("1", "ann", old_name="user:ann"), NewClaim("2", "ann", ["user:Ann"])
-    assert refusals(names, [*row("ann", "user:Ann"), NewClaim("0", "ann", (), "user:ann")])
+    give_up, take = (
+        RequestedClaim("1", "ann", old_name="user:ann"),
+        RequestedClaim("2", "ann", ["user:Ann"]),
+    )
+    assert refusals(names, [*row("ann", "user:Ann"), RequestedClaim("0", "ann", (), "user:ann")])
     names.claims.claim_all("eu", [give_up, take])
     assert names.claims.settle("eu", committed=["1"]).pending == ("user:ann",)
     assert names.claims.settle("eu", committed=["2"]).pending == ()
@@ -593,7 +596,7 @@ def test_a_row_has_limits_and_each_claim_its_own_id(names: NameStore) -> None:
     many = [f"post:{number}" for number in range(101)]
     for claims, message in (
         (row("bob", *many), "at most 99"),
-        ([NewClaim(str(number), "bob", many[:100]) for number in range(11)], "at most 1000"),
+        ([RequestedClaim(str(number), "bob", many[:100]) for number in range(11)], "at most 1000"),
         (row("bob", "post:a") * 2, "its own claim_id"),
     ):
         with pytest.raises(InvalidRequest, match=message):

@@ -13,7 +13,7 @@ import pytest
 from namestore import PRESETS, Comparison, NameStore
 from namestore.errors import InvalidRequest, NameTaken, WrongDatabase
 from namestore.reconcile._healing import heal
-from namestore.reconcile._source import Row, RowSource
+from namestore.reconcile._source import RowSource, SourceRow
 from namestore.server.service import databases
 from tests.support.served_node import registry
 
@@ -156,8 +156,8 @@ def test_healing_comes_back_to_a_pending_name_and_frees_none(names: NameStore) -
     """The failover loses a deletion and a sign-up."""
 
     class Survivors(RowSource):
-        def of_owners(self, owners: object) -> list[Row]:
-            return [Row(0, "mail:a", "ann", "eu")]
+        def of_owners(self, owners: object) -> list[SourceRow]:
+            return [SourceRow(0, "mail:a", "ann", "eu")]
 
     write(names, EU, "ann", "", "mail:a")
     write(names, EU, "ann", "mail:a", "")

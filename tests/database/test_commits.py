@@ -239,7 +239,7 @@ async def test_a_call_with_too_many_round_trips_fails_alone(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The calls share a message, a proposal and a batch."""
-    monkeypatch.setattr("namestore.database.rounds._ROUNDS_MAX", 3)
+    monkeypatch.setattr("namestore.database.prefetch._ROUNDS_MAX", 3)
     taken = [f"user:{number}" for number in range(10)]
     with served_node(tmp_path, engine=url) as node:
         async with aio.NameStore(node.endpoint, timeout=60) as names:

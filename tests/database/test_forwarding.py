@@ -19,10 +19,10 @@ import pytest
 from namestore._config import CallersConfig
 from namestore.core.commands import Close, Open, encode_command
 from namestore.core.values import Cause, Verdict
-from namestore.database.calls import Call
+from namestore.database.calls import EngineCall
 from namestore.database.engine import PostgresEngine
-from namestore.database.peers import Link, digest
-from namestore.database.tables import WRITER, Contact, Offer
+from namestore.database.peers import ForwardingLink, digest
+from namestore.database.tables import WRITER, Contact, LeaseOffer
 from namestore.errors import NoPostgres, OutcomeUnknown
 from tests.support.certificates import Authority
 from tests.support.cluster import running_cluster
@@ -126,7 +126,7 @@ def test_the_writer_declines_a_write_from_another_server_term_or_day(
     answer: Future[object] = Future()
     seen = writer._state.last.seen._replace(**outdated)
     commands = [encode_command(wanting("user:ann"))]
-    writer._proposals.add(Call(time.monotonic() + 60, answer.set_result, commands, seen=seen))
+    writer._proposals.add(EngineCall(time.monotonic() + 60, answer.set_result, commands, seen=seen))
     assert isinstance(answer.result(), NoPostgres)
     assert ask(writer, "user:ann") is Verdict.GRANTED
 
@@ -191,7 +191,7 @@ def test_a_node_that_is_much_nearer_to_the_database_becomes_the_writer(url: str)
     with opened_state(url) as (state, connection):
 
         def takes(holder: str, distance_ms: int | None) -> bool:
-            offer = Offer(Contact("a:1", ""), distance_ms)
+            offer = LeaseOffer(Contact("a:1", ""), distance_ms)
             return state.tables.lease(connection, WRITER, holder, 9, offer)
 
         assert takes("far", 70)
@@ -208,7 +208,7 @@ async def test_only_a_node_that_can_write_to_the_tables_gets_in(url: str) -> Non
         head = eventually(lambda: (head := state.head(connection)).writer and head, "the lease")
 
         async def gets_in(holder: str, ticket: bytes) -> bool:
-            with closing(await Link.connect(head.contact)) as link:
+            with closing(await ForwardingLink.connect(head.contact)) as link:
                 try:
                     for frame in (holder.encode(), ticket):
                         link.send(frame)
@@ -240,7 +240,7 @@ def test_with_callers_a_node_forwards_only_to_the_certificate_in_the_lease(
         shutil.copy(second.certificate, first.certificate)
         eventually(lambda: other._state.last.contact != old, "the new certificate")
         with pytest.raises(ConnectionError, match="another certificate"):
-            asyncio.run(Link.connect(old))
+            asyncio.run(ForwardingLink.connect(old))
         with running_engine(url, "n3") as third:
             wait_until_it_forwards(third)
 

@@ -17,7 +17,7 @@ from namestore._config import PostgresConfig
 from namestore.core.commands import Open, encode_command
 from namestore.core.keys import META_KEY
 from namestore.core.values import Verdict, encode_meta
-from namestore.database.connections import Connection, Failed
+from namestore.database.connections import Failed, PostgresConnection
 from namestore.policy import PRESETS
 from tests.support.databases import DatabaseProxy, execute
 from tests.support.engines import ask, opened_state, propose, running_engine, wanting
@@ -224,7 +224,7 @@ def test_a_commit_fails_on_a_standby_that_was_promoted_since_the_read(server: Po
     """A pooler can send the two round trips of a batch to different servers."""
     with opened_state(server.url()) as (state, old), Postgres(server) as standby:
         standby.promote()
-        with closing(Connection(partial(dict, conninfo=standby.url()))) as new:
+        with closing(PostgresConnection(partial(dict, conninfo=standby.url()))) as new:
             new.open()
             head = state.head(old)
             assert state.tables.fetch(new, (), {}).head.token == head.token

@@ -17,7 +17,7 @@ from namestore.cli.main import cli
 from namestore.core.commands import Open
 from namestore.core.keys import META_KEY
 from namestore.core.values import Cause, Verdict, encode_meta
-from namestore.database.connections import Connection
+from namestore.database.connections import PostgresConnection
 from namestore.database.engine import PostgresEngine
 from namestore.database.opening import check_postgres, initialize
 from namestore.localcluster.process import SERVER_COMMAND
@@ -63,9 +63,9 @@ def test_an_interrupted_init_leaves_all_tables_or_none(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each attempt ends one statement later, without a word to the database, like a killed one."""
-    run, left = Connection.run, 0
+    run, left = PostgresConnection.run, 0
 
-    def run_or_die(connection: Connection, *arguments: Any) -> list[Any]:
+    def run_or_die(connection: PostgresConnection, *arguments: Any) -> list[Any]:
         nonlocal left
         rows, left = run(connection, *arguments), left - 1
         if not left:
@@ -74,7 +74,7 @@ def test_an_interrupted_init_leaves_all_tables_or_none(
         return rows
 
     with monkeypatch.context() as patch:
-        patch.setattr(Connection, "run", run_or_die)
+        patch.setattr(PostgresConnection, "run", run_or_die)
         for statements in count(1):
             left = statements
             with pytest.raises(SystemExit):

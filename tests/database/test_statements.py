@@ -9,7 +9,7 @@ import pytest
 
 from namestore.core.keys import META_KEY, name_key
 from namestore.core.values import Cause, Verdict, encode_meta
-from namestore.database.connections import Connection, Failed
+from namestore.database.connections import Failed, PostgresConnection
 from namestore.database.opening import initialize
 from namestore.database.state import Lost
 from namestore.database.tables import Span
@@ -56,7 +56,7 @@ def test_an_error_ends_its_connection_and_a_fatal_one_proves_nothing(
     url: str, statement: str, sqlstate: str
 ) -> None:
     """A full disk or `transaction_timeout` can end a session after its commit."""
-    with closing(Connection(partial(dict, conninfo=url))) as connection:
+    with closing(PostgresConnection(partial(dict, conninfo=url))) as connection:
         connection.open()
         with pytest.raises(Failed) as raised:
             connection.run(statement)

@@ -17,7 +17,6 @@ from namestore.core.commands import (
     ENTRY_VERSION,
     AbandonPolicy,
     Candidate,
-    Change,
     Claim,
     Close,
     Command,
@@ -29,6 +28,7 @@ from namestore.core.commands import (
     Mode,
     Open,
     OtherClaim,
+    OwnerCommand,
     PutNamespace,
     Reach,
     Register,
@@ -37,12 +37,12 @@ from namestore.core.commands import (
     Repair,
     ReplaceDatabase,
     ReportDatabase,
+    RequestedName,
     ResetDatabase,
     Restore,
     SetTime,
     Settle,
     Update,
-    Wanted,
     decode_command,
     decode_entry,
     register,
@@ -51,8 +51,8 @@ from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.core.queries import due_expirations
 from namestore.core.values import (
     STATE_FORMAT,
-    Comparison,
     StateMeta,
+    StoredComparison,
     encode_decision,
     encode_meta,
     encode_policy,
@@ -74,9 +74,9 @@ _USER = Policy(
 )
 
 
-def _judged(name: str, version: int, key: str) -> Wanted:
+def _judged(name: str, version: int, key: str) -> RequestedName:
     judgements = (Judgement(version, ((1, key),)),)
-    return Wanted(f"user:{name}", b"j-" + name.encode(), "ann", judgements=judgements)
+    return RequestedName(f"user:{name}", b"j-" + name.encode(), "ann", judgements=judgements)
 
 
 def life() -> RegistryDriver:
@@ -85,7 +85,7 @@ def life() -> RegistryDriver:
     batch = register_each("b1", "post:a", "post:b", "post:c")
     registry.apply(KeepEvents(b"k1", 1000, 10**9), batch)
     registry.apply(batch, register_all("b2", "post:d", "post:a"), register_all("b3", "post:e"))
-    full = Wanted("post:\u00e9", b"f1", "bob", b"pay", "post:e\u0301", 60_000, by="page")
+    full = RequestedName("post:\u00e9", b"f1", "bob", b"pay", "post:e\u0301", 60_000, by="page")
     registry.apply(
         register([full]), Register(("user:a", "user:b"), Mode.INDEPENDENT, (b"u1", b"u2"), ("ann",))
     )
@@ -104,11 +104,11 @@ def life() -> RegistryDriver:
         Rename(b"m1", "user:a", **owned, written="user:A", to_name="user:c", judgements=judgements),
         Release(b"r2", "user:b", **owned),
     )
-    registry.apply(register([Wanted("post:x", b"x1", "eve", ttl_ms=1000)]))
+    registry.apply(register([RequestedName("post:x", b"x1", "eve", ttl_ms=1000)]))
     registry.clock_ms += 1000
     due = due_expirations(registry.view(), registry.clock_ms)
     assert due is not None
-    registry.apply(due, register([Wanted("post:y", b"y1", "eve", ttl_ms=9000)]))
+    registry.apply(due, register([RequestedName("post:y", b"y1", "eve", ttl_ms=9000)]))
     renamed = Candidate("user:d", "user:D", (Judgement(version, ((1, "d"),)),))
     taken = (Candidate("post:y"),)
     deletion = Claim("c2", "eu", "ann", old_name="user:d", follows=("c1",), policy_version=version)
@@ -123,7 +123,7 @@ def life() -> RegistryDriver:
     registry.apply(Erase((keys.name_key("user:l0"),), b"e1", "cy", by="ops"))
     erased = tuple(filter(None, erasure.search(registry.view(), Erase((), b"e1", "cy"))))
     registry.apply(Erase(erased, b"e1", "cy"), Erase((), b"e1", "cy", purge=True))
-    old = Wanted("post:old", b"", "", database="eu", adopted=True, may_override=True)
+    old = RequestedName("post:old", b"", "", database="eu", adopted=True, may_override=True)
     owners = "ann", "bob", "eve", "fay"
     registry.apply(register([replace(old, request_id=o.encode(), owner=o) for o in owners]))
     registry.apply(release("r4", "post:old"))
@@ -134,7 +134,7 @@ def life() -> RegistryDriver:
     registry.apply(Close(), release("r3", "post:c"), Repair(register_each("b4", "post:f")))
     registry.apply(Open())
     servers = (("db/0", "a:5432"),)
-    compared = (("post", Comparison(3, 9, 6, 1, 2, 1)),)
+    compared = (("post", StoredComparison(3, 9, 6, 1, 2, 1)),)
     report = ReportDatabase("eu", "db/1", swept=True, uses=(("post", ("eu.",)),), servers=servers)
     registry.apply(report, ReplaceDatabase(b"d1", "eu", "new/1"), report)
     registry.apply(
@@ -193,7 +193,7 @@ def test_the_files_hold_every_command_and_every_kind_of_value() -> None:
     """Otherwise a format could change unnoticed."""
     registry = life()
     kinds = {type(decode_command(c)) for data in registry.log for c in decode_entry(data).commands}
-    assert kinds == {*Command.__subclasses__(), *Change.__subclasses__()} - {Change}
+    assert kinds == {*Command.__subclasses__(), *OwnerCommand.__subclasses__()} - {OwnerCommand}
     assert {key[:1] for key in registry.state.content} == {
         value for name, value in vars(keys).items() if name.endswith(("_PREFIX", "META_KEY"))
     }

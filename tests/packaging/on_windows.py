@@ -70,7 +70,7 @@ def test_the_client_says_why_it_cannot_connect() -> None:
 def test_an_export_replaces_a_file(
     namestore: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("namestore.cli.options.Session.store", lambda *_, **__: namestore)
+    monkeypatch.setattr("namestore.cli.options.CliSession.store", lambda *_, **__: namestore)
     namestore.register("user:zoé", owner="1")
     file = tmp_path / "names.txt"
     file.write_text("old")

@@ -6,15 +6,15 @@ from msgspec.structs import replace
 
 from namestore.core.commands import (
     ALL_RIGHTS,
-    Change,
     Claim,
     Command,
     Erase,
     Mode,
+    OwnerCommand,
     PutNamespace,
     Register,
     Rename,
-    Wanted,
+    RequestedName,
     register,
     rows,
 )
@@ -35,10 +35,10 @@ def keys_of(policy: Policy, name: str) -> Keys:
     return ((int(KeyKind.SQUEEZED), squeezed),) if policy.squeeze else ()
 
 
-def asked(request: Wanted | Command) -> object:
+def asked(request: RequestedName | Command) -> object:
     """What a caller asked for, whatever a policy made of it."""
     match request:
-        case Wanted():
+        case RequestedName():
             return (
                 request.display_name,
                 request.owner,
@@ -51,7 +51,7 @@ def asked(request: Wanted | Command) -> object:
             to_name = request.to_written or request.to_name
             request = replace(request, to_name=to_name, to_written="", judgements=())
             return _as_written(request)
-        case Change():
+        case OwnerCommand():
             return _as_written(request)
         case Claim():
             claims = tuple(
@@ -72,12 +72,12 @@ def asked(request: Wanted | Command) -> object:
             return request
 
 
-def _as_written(command: Change) -> Change:
+def _as_written(command: OwnerCommand) -> OwnerCommand:
     name = written(command)
     return replace(command, name=name, written="", policy_version=0, by="", reach=ALL_RIGHTS)
 
 
-def written(command: Change) -> str:
+def written(command: OwnerCommand) -> str:
     """How the owner of a holding wrote its name."""
     return command.written or command.name
 

@@ -16,7 +16,6 @@ from namestore.core.commands import (
     PERMANENT,
     AbandonPolicy,
     Candidate,
-    Change,
     Claim,
     Close,
     Command,
@@ -29,20 +28,20 @@ from namestore.core.commands import (
     KeepEvents,
     Mode,
     Open,
+    OwnerCommand,
     PutNamespace,
     Register,
     Release,
     Rename,
     Repair,
+    RequestedName,
     SetTime,
     Settle,
     Update,
-    Wanted,
     rows,
 )
 from namestore.core.policy import FOREVER_MS, KeyKind, Policy
-from namestore.core.values import Decision, Event, Record, decode_policy
-from namestore.core.values import Holding as Period
+from namestore.core.values import Decision, Event, Record, StoredHolding, decode_policy
 from tests.properties.asking import Keys, asked, keys_of
 
 DAY_MS = 24 * 60 * 60 * 1000
@@ -278,7 +277,7 @@ class RegistryModel:
     def decide(self, command: Command) -> list[Answer]:
         if isinstance(command, Repair):
             command = command.command
-        elif self.is_closed and isinstance(command, Register | Change | Claim):
+        elif self.is_closed and isinstance(command, Register | OwnerCommand | Claim):
             count = len(getattr(command, "names", getattr(command, "parts", [command])))
             return [self._say("CLOSED")] * count
         self.by = getattr(command, "by", "")
@@ -357,7 +356,7 @@ class RegistryModel:
 
     # -- registers -------------------------------------------------------------------------------
 
-    def _register(self, wanted: Wanted) -> Answer:
+    def _register(self, wanted: RequestedName) -> Answer:
         if wanted.adopted:
             return self._adopt(wanted)
         holding = self.standing(wanted.name)
@@ -370,11 +369,11 @@ class RegistryModel:
             return self._grant(wanted)
         return self._remember(_scoped(wanted.request_id, wanted.name), asked(wanted), found)
 
-    def _is_current(self, wanted: Wanted) -> bool:
+    def _is_current(self, wanted: RequestedName) -> bool:
         name, judged = wanted.name, wanted.judgements
         return self._is_judged(name, judged) and self._passes(name, judged, _row(wanted))
 
-    def _adopt(self, wanted: Wanted) -> Answer:
+    def _adopt(self, wanted: RequestedName) -> Answer:
         name, self.by = wanted.name, wanted.by
         if not self._is_judged(name, wanted.judgements):
             return self._say("POLICY_CHANGED")
@@ -392,7 +391,7 @@ class RegistryModel:
             return found._replace(revision=self.revision)
         return found
 
-    def _share(self, wanted: Wanted, holding: Holding) -> str:
+    def _share(self, wanted: RequestedName, holding: Holding) -> str:
         name, owner = wanted.name, wanted.owner
         request_id, others = _scoped(wanted.request_id, name), self.shared.get(name, [])
         if holding.owner == owner:
@@ -429,7 +428,7 @@ class RegistryModel:
             self._replace(old, "UPDATED")
 
     def _last(self, name: str, row: Row) -> Holding | Left | None:
-        """The evidence that a row had a name last."""
+        """What shows that a row had a name last."""
         same, left = {row, (row[0], "", row[2])}, self.left.get(name)
         if left and left.until_ms > self.time_ms:
             return left if row[0] and (left.owner, *left.row) in same else None
@@ -440,7 +439,7 @@ class RegistryModel:
     def _passes(self, name: str, judged: tuple[Judgement, ...], row: Row) -> bool:
         return not any(each.is_refused for each in judged) or bool(self._last(name, row))
 
-    def _register_together(self, many: list[Wanted], mode: Mode) -> list[Answer]:
+    def _register_together(self, many: list[RequestedName], mode: Mode) -> list[Answer]:
         holdings = [self.standing(wanted.name) for wanted in many]
         known = [
             self._known(wanted, holding) for wanted, holding in zip(many, holdings, strict=True)
@@ -469,7 +468,7 @@ class RegistryModel:
             for wanted, answer in zip(many, answers, strict=True)
         ]
 
-    def _register_first(self, many: list[Wanted]) -> list[Answer]:
+    def _register_first(self, many: list[RequestedName]) -> list[Answer]:
         answers: list[Answer] = []
         for wanted in many:
             if any(answer.verdict == "GRANTED" for answer in answers):
@@ -483,7 +482,7 @@ class RegistryModel:
             )
         return answers
 
-    def _known(self, wanted: Wanted, holding: Holding | None) -> Answer | None:
+    def _known(self, wanted: RequestedName, holding: Holding | None) -> Answer | None:
         """What a register was told before: of a grant, as it was then."""
         known = self.memory.get(_scoped(wanted.request_id, wanted.name))
         if known is not None and known.asked == asked(wanted):
@@ -501,7 +500,7 @@ class RegistryModel:
 
     def _in_way(
         self,
-        wanted: Wanted,
+        wanted: RequestedName,
         holding: Holding | None,
         taken: dict[tuple[str, int, str], str],
         more: list[tuple[str, str]],
@@ -533,7 +532,7 @@ class RegistryModel:
         others = [place for place in more[:-1] if place[0] == namespace]
         return self._full(name, len(others)) or self._too_many(name, owner, others.count(more[-1]))
 
-    def _grant(self, wanted: Wanted) -> Answer:
+    def _grant(self, wanted: RequestedName) -> Answer:
         self.by = wanted.by
         policy, expire_ms = self.space(wanted.name).in_force, 0
         if wanted.ttl_ms != PERMANENT:
@@ -1287,7 +1286,7 @@ class RegistryModel:
             else None
         )
 
-    def _held(self, command: Change) -> Holding | Answer:
+    def _held(self, command: OwnerCommand) -> Holding | Answer:
         name = command.name
         if command.policy_version != self.space(name).version:
             return self._say("POLICY_CHANGED")
@@ -1454,12 +1453,12 @@ class RegistryModel:
         return Answer(verdict, self.revision, holding)
 
 
-def _lacks(command: Change | Claim, *databases: str) -> bool:
+def _lacks(command: OwnerCommand | Claim, *databases: str) -> bool:
     """Whether the caller lacks the right for one of these databases."""
     return any(each and not {"", f"{each}:"} & {*command.reach.databases} for each in databases)
 
 
-def _row(wanted: Wanted) -> Row:
+def _row(wanted: RequestedName) -> Row:
     return wanted.owner, wanted.database, wanted.display_name
 
 
@@ -1534,7 +1533,7 @@ def as_told(event: Event) -> Told:
     )
 
 
-def as_past(period: Period) -> Past:
+def as_past(period: StoredHolding) -> Past:
     """A period of a history in the words of the model."""
     return Past(*(getattr(period, field) for field in Past._fields))
 

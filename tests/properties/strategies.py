@@ -27,9 +27,9 @@ from namestore.core.commands import (
     Reach,
     Release,
     Rename,
+    RequestedName,
     Settle,
     Update,
-    Wanted,
     member_ids,
     register,
 )
@@ -96,16 +96,18 @@ _rarely = st.sampled_from((False, False, False, True))
 
 
 @st.composite
-def _wanted(draw: st.DrawFn) -> Wanted:
+def _wanted(draw: st.DrawFn) -> RequestedName:
     name = draw(_names)
     shown = draw(st.sampled_from((name, name, name.title())))
     payload = draw(st.sampled_from((b"", b"pay")))
     ttl_ms = draw(st.sampled_from((PERMANENT, PERMANENT, 0, 60_000, 10**12)))
     written = "" if shown == name else shown
-    wanted = Wanted(name, b"", draw(_owners), payload, written, ttl_ms, override=draw(_rarely))
+    wanted = RequestedName(
+        name, b"", draw(_owners), payload, written, ttl_ms, override=draw(_rarely)
+    )
     if not draw(_rarely):
         return wanted
-    row = Wanted(
+    row = RequestedName(
         name, b"", wanted.owner, written=written, database=draw(st.sampled_from(("eu", "us")))
     )
     return replace(row, adopted=True, may_override=not draw(_rarely))
@@ -129,7 +131,7 @@ def _caller(model: RegistryModel) -> str:
     return ("", "page", "ops")[model.revision % 3]
 
 
-def _register(many: list[Wanted], judge: bool, mode: Mode) -> Make:
+def _register(many: list[RequestedName], judge: bool, mode: Mode) -> Make:
     def make(request_id: bytes, model: RegistryModel) -> Command:
         ids = member_ids(request_id, len(many)) if len(many) > 1 else [request_id]
         return register(

@@ -19,7 +19,7 @@ from namestore.core.commands import (
     PutNamespace,
     Register,
     Release,
-    Wanted,
+    RequestedName,
     register,
     rows,
 )
@@ -43,7 +43,7 @@ _NAMES = [
 _ROOMY = Policy(look_alikes=True, names_max=9, names_per_owner_max=4, hold_back=HoldBack.fixed(90))
 _policies = st.sampled_from((None, _ROOMY, *POLICIES))
 _wanted = st.builds(
-    Wanted,
+    RequestedName,
     name=st.sampled_from(_NAMES),
     request_id=st.integers(0, 200).map(b"r%d".__mod__),
     owner=st.sampled_from(("ann", "bob", "cy")),
@@ -56,7 +56,7 @@ _wanted = st.builds(
 )
 
 
-def _judged(registry: RegistryDriver, wanted: Wanted) -> Wanted:
+def _judged(registry: RegistryDriver, wanted: RequestedName) -> RequestedName:
     space = namespace_state(registry.view(), namespace_of(wanted.name))
     policies = (space.version, space.policy), (space.pending_version, space.pending)
     judgements = [
@@ -128,7 +128,7 @@ def test_judging_many_labels_equals_judging_each(
         "user": policy_check.Rules(1, judges[0], 0, None),
         "post": policy_check.Rules(2, judges[1], 3, judges[2]),
     }
-    many = [Wanted(":".join(name), b"r", "ann") for name in names]
+    many = [RequestedName(":".join(name), b"r", "ann") for name in names]
     checked, refused = policy_check.check(book, register(many), 9)
     assert isinstance(checked, Register)
     for place, (wanted, row) in enumerate(zip(many, rows(checked), strict=True)):

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from namestore.core import integrity, queries
-from namestore.core.commands import Candidate, Claim, PutNamespace, Settle, Wanted, register
+from namestore.core.commands import Candidate, Claim, PutNamespace, RequestedName, Settle, register
 from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.core.values import Outcome, Verdict, encode_policy
 from namestore.server.service import policy_check
@@ -73,7 +73,7 @@ class Applications(RuleBasedStateMachine):
         self.databases.rows, self.old = dict(old), {row[2:]: each for row, each in old.items()}
         for row, label in old.items():
             name = f"user:{label}"
-            wanted = Wanted(
+            wanted = RequestedName(
                 name, row.encode(), row[2:], database=row[:2], adopted=True, may_override=True
             )
             book = policy_check.rulebook(self.registry.view(), [name])

@@ -31,9 +31,9 @@ STORED: dict[Any, Callable[[bytes], Any]] = {
     values.Record: values.decode_record,
     values.HeldBack: values.decode_held_back,
     values.EventChunk: values.decode_chunk,
-    values.Holding: values.decode_holding,
+    values.StoredHolding: values.decode_holding,
     values.Decision: values.decode_decision,
-    values.NamespaceState: values.decode_namespace,
+    values.StoredNamespace: values.decode_namespace,
     Remembered: values.decoder(Remembered, "a remembered outcome"),
 }
 

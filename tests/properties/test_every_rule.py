@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from namestore.core.commands import PERMANENT, Confirm, Mode, Reach, Release, Wanted
+from namestore.core.commands import PERMANENT, Confirm, Mode, Reach, Release, RequestedName
 from namestore.core.policy import HoldBack, Policy
-from namestore.core.values import EventKind, Verdict
+from namestore.core.values import StoredEventKind, Verdict
 from tests.properties import strategies as make
 from tests.properties.strategies import Ask, Make, Target
 from tests.properties.test_registry_model import RegistryMachine
@@ -23,7 +23,7 @@ FEW = Policy(
 
 def take(*names: str, owner: str = "ann", ttl_ms: int = PERMANENT, **options: bool) -> Make:
     override = options.get("override", False)
-    many = [Wanted(name, b"", owner, ttl_ms=ttl_ms, override=override) for name in names]
+    many = [RequestedName(name, b"", owner, ttl_ms=ttl_ms, override=override) for name in names]
     return make._register(many, options.get("judge", True), options.get("mode", Mode.INDEPENDENT))
 
 
@@ -34,7 +34,9 @@ def held(name: str, *, right: bool = True, fence: str = "none", policy: str = "r
 # Requests, hours that pass, and retries: `-n` repeats the n-th request before it, and with another
 # request it is only its request_id. A text is an owner to erase.
 def adopt(name: str, *owners: str) -> make.Make:
-    many = [Wanted(name, b"", o, database="eu", adopted=True, may_override=True) for o in owners]
+    many = [
+        RequestedName(name, b"", o, database="eu", adopted=True, may_override=True) for o in owners
+    ]
     return make._register(many, True, Mode.INDEPENDENT)
 
 
@@ -130,7 +132,7 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     make._owned(Release, held("user:r"), reconciling=True),
     "eve",
     take("user:r"),
-    make._register([Wanted("user:r", b"", "kim", adopted=True)], True, Mode.INDEPENDENT),
+    make._register([RequestedName("user:r", b"", "kim", adopted=True)], True, Mode.INDEPENDENT),
     take("mail:a"),
     make._update(held("mail:a"), None, None, ("us", "eu")),
     make._update(held("mail:a"), None, None, ("us", "")),
@@ -197,4 +199,4 @@ def test_every_rule_matches_the_model() -> None:
     # Names of other namespaces: see tests/contract/test_one_name_for_each.py.
     seen |= {each for each in Verdict if each >= Verdict.WRONG_DATABASE}  # see test_labels.py
     assert set(Verdict) - seen == {Verdict.EXCLUDED, Verdict.CLOSED, Verdict.NOT_ALLOWED}
-    assert {told.kind for told in machine.model.told.values()} == set(EventKind.__members__)
+    assert {told.kind for told in machine.model.told.values()} == set(StoredEventKind.__members__)

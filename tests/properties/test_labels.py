@@ -17,13 +17,13 @@ from namestore.core.commands import (
     Repair,
     ReplaceDatabase,
     ReportDatabase,
+    RequestedName,
     ResetDatabase,
     Settle,
-    Wanted,
     register,
 )
 from namestore.core.reset import belongs_to
-from namestore.core.values import Comparison
+from namestore.core.values import StoredComparison
 from tests.properties.registry_model import as_holding, as_told
 from tests.simulation.databases import NAMESPACE, LabelModel
 from tests.simulation.wire import LABEL
@@ -39,8 +39,8 @@ def drawn(rng: Random, registry: RegistryDriver) -> Command:
     owner = rng.choice(["ann", "bob"])
     claims = [each.claim_id for each in queries.open_claims(view)] or ["none"]
     rows = [key for key, value in view.content.items() if belongs_to(LABEL, key, value)] or [b"q"]
-    compared = ((NAMESPACE, Comparison(revision, 3, rng.randrange(3))),)
-    row = Wanted(
+    compared = ((NAMESPACE, StoredComparison(revision, 3, rng.randrange(3))),)
+    row = RequestedName(
         name, unique, owner, database=LABEL, adopted=True, may_override=True, identity=identity
     )
     weights: dict[Command, float] = {

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from namestore.core.commands import ReportDatabase
 from namestore.core.databases import after_claim, after_sweep, is_awaited
-from namestore.core.values import Comparison, Database, Server, Use
+from namestore.core.values import StoredComparison, StoredDatabase, StoredServer, Use
 
 
 def first_fault(start: Any, steps: Callable[[Any], Iterator[Any]], kind: str) -> str:
@@ -64,14 +64,14 @@ class Fleet(NamedTuple):
     is_open: bool = False  # production has the sign-up's transaction
     name: str = "free"  # or "pending", or "held"
     agents: tuple[Agent, ...] = (Agent(FIRST),)
-    servers: tuple[Server, ...] = (Server(FIRST, "", NOW_MS, INTERVAL_MS),)
+    servers: tuple[StoredServer, ...] = (StoredServer(FIRST, "", NOW_MS, INTERVAL_MS),)
     compared: str = ""  # the server of the last comparison since the restore
     closure: str = ""  # "new" in the interval of the restore, and then "old"
     mishaps: int = 3
 
 
-def record_of(s: Fleet) -> Database:
-    return Database("eu", 0, "db", servers=s.servers)
+def record_of(s: Fleet) -> StoredDatabase:
+    return StoredDatabase("eu", 0, "db", servers=s.servers)
 
 
 def with_agent(s: Fleet, place: int, **changes: Any) -> Fleet:
@@ -148,7 +148,7 @@ def operator_steps(s: Fleet, without: str) -> Iterator[Fleet | str]:
                 "a live name is released" if s.production in s.has_row else s._replace(name="free")
             )
     if s.compared and (s.closure == "old" or without == "an interval before opening"):
-        use = Use("user", True, comparison=Comparison(CLOSURE, 0, 0, identity=s.compared))
+        use = Use("user", True, comparison=StoredComparison(CLOSURE, 0, 0, identity=s.compared))
         record = record_of(s)
         if without == "no opening beside another server":
             record = replace(record, servers=())

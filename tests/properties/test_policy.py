@@ -20,7 +20,7 @@ from namestore.core.names import LABEL_BYTES_MAX
 from namestore.core.policy import PRESETS, Policy, PolicyReason, Profile
 from namestore.errors import InvalidRequest
 from namestore.policy.confusables import SKELETON_BYTES_MAX, prototypes, skeleton
-from namestore.policy.judge import Judge, Judged, Refusal
+from namestore.policy.judge import Judge, Judged, PolicyRefusal
 from namestore.policy.reserved import fold, squeeze
 
 POLICIES = [
@@ -74,7 +74,7 @@ names = words | addresses | st.sampled_from(KEPT)
 def _check_fixed_point(judge: Judge, name: str) -> None:
     """What must hold of a judgement, whatever the name."""
     judged = judge.judge(name)
-    if isinstance(judged, Refusal):
+    if isinstance(judged, PolicyRefusal):
         assert judged.message.isprintable()
         assert (judged.reason is PolicyReason.RESERVED_WORD) == bool(judged.word)
         return
@@ -111,7 +111,7 @@ def test_canonical_forms_are_fixed_points(name: str) -> None:
 def test_a_scope_changes_nothing_but_the_start_of_each_key(name: str, policy: Policy) -> None:
     plain, scoped = _judge(policy).judge(name), _judge(replace(policy, scoped=True))
     judged = scoped.judge(f"Ann/{name}")
-    if isinstance(plain, Refusal):
+    if isinstance(plain, PolicyRefusal):
         assert judged == plain
         return
     assert isinstance(judged, Judged)
@@ -186,4 +186,4 @@ def test_any_reserved_word_is_invalid_or_matches_itself(reserved: list[str], nam
     judge.judge(name)
     for word in reserved:
         judged = judge.judge(word.replace("*", "x").replace("?", "y"))
-        assert isinstance(judged, Refusal)
+        assert isinstance(judged, PolicyRefusal)

@@ -30,7 +30,15 @@ from namestore.raft.node import RaftNode, greeting
 from namestore.raft.proposals import Proposal
 from namestore.raft.raft import Raft
 from namestore.raft.read_index import Read
-from namestore.raft.settings import THIS_RELEASE, Bounds, Formats, Identity, Seams, Settings, Timing
+from namestore.raft.settings import (
+    THIS_RELEASE,
+    Bounds,
+    Formats,
+    NodeIdentity,
+    RaftSettings,
+    Seams,
+    Timing,
+)
 from namestore.storage.data_dir import reconcile
 from namestore.storage.interfaces import LogEntry
 from tests.support.memory_stores import MemoryDisk, MemoryIncoming, MemoryLog, MemoryState
@@ -226,8 +234,8 @@ class Cluster:
             incoming=disk.incoming,
         )
         formats = self.formats.get(node, THIS_RELEASE)
-        identity = Identity(node, disk.incarnation, self.membership, formats)
-        settings = Settings(identity, seams, self.timing, self.bounds)
+        identity = NodeIdentity(node, disk.incarnation, self.membership, formats)
+        settings = RaftSettings(identity, seams, self.timing, self.bounds)
         self.engines[node] = RaftNode(self.wires[node], settings)
 
     def hear(self, node: str, source: str, message: Any) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore._engine import Step
+from namestore._engine import CommandStep
 from namestore.core.commands import encode_command
 from namestore.errors import OutcomeUnknown, Overloaded, Unavailable
 from namestore.raft.messages import Forward
@@ -139,7 +139,7 @@ def test_forwarded_names_are_counted_in_any_valid_encoding() -> None:
 def test_the_leader_reports_the_steps_of_traced_commands() -> None:
     """The follower assumes that both directions take equally long."""
     cluster = led_by_a()
-    steps: list[Step] = []
+    steps: list[CommandStep] = []
     answer = Answer()
     commands = [encode_command(register("r", "n:alice", "u"))]
     traced = Proposal(commands, cluster.now + 9, answer.heard.append, steps=steps)

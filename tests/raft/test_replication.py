@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from namestore.raft.progress import Phase
+from namestore.raft.progress import ReplicationPhase
 from namestore.raft.raft import KIND_NOTHING
 from namestore.raft.settings import Bounds
 from namestore.storage.interfaces import LogEntry
@@ -95,7 +95,7 @@ def test_the_answer_to_a_heartbeat_ends_probing() -> None:
     cluster = led_by_a()
     cluster.raft("a").peer_disconnected("b")
     cluster.settle(seconds=0.3)
-    assert cluster.raft("a").progress["b"].phase is Phase.REPLICATE
+    assert cluster.raft("a").progress["b"].phase is ReplicationPhase.REPLICATE
 
 
 def test_an_entry_that_is_replaced_before_its_sync_is_not_granted() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from namestore.core.commands import Register, Release, encode_command
 from namestore.errors import InvalidRequest
-from namestore.raft import pieces
+from namestore.raft import chunks
 from namestore.raft.messages import ForwardResult, SnapshotChunk, Status
 from namestore.raft.settings import Bounds
 from tests.raft.cluster import Cluster, led_by_a
@@ -88,7 +88,7 @@ def _leave_behind(cluster: Cluster) -> None:
 
 
 def _catch_up_slowly(cluster: Cluster, bytes_per_s: int, seconds_max: int) -> list[int]:
-    """Limits the link from a to c until c has caught up. Returns the offset of each piece."""
+    """Limits the link from a to c until c has caught up. Returns the offset of each chunk."""
     room, offsets, end = 0.0, [], cluster.now + seconds_max
     while cluster.engines["c"].apply.applied_index < 300:
         assert cluster.now < end, "c does not catch up"
@@ -108,8 +108,8 @@ def _catch_up_slowly(cluster: Cluster, bytes_per_s: int, seconds_max: int) -> li
 
 
 def test_a_snapshot_gets_through_a_slow_link() -> None:
-    """A piece takes longer than the interval between offers. If each offer caused another request,
-    repeated pieces would fill the link."""
+    """A chunk takes longer than the interval between offers. If each offer caused another request,
+    repeated chunks would fill the link."""
     cluster = led_by_a("abc", Bounds(log_entries=20, entry_names=1, chunk_bytes=8192))
     _leave_behind(cluster)
     cluster.rejoin("c")
@@ -120,11 +120,11 @@ def test_a_snapshot_gets_through_a_slow_link() -> None:
 def test_a_snapshot_reaches_a_node_that_the_majority_needs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A large piece on a slow link delays heartbeats so long that the leader steps down.
+    """A large chunk on a slow link delays heartbeats so long that the leader steps down.
 
     The next snapshot would begin anew.
     """
-    monkeypatch.setattr(pieces, "_WINDOW_BYTES_MIN", 2048)
+    monkeypatch.setattr(chunks, "_WINDOW_BYTES_MIN", 2048)
     cluster = led_by_a("abc", Bounds(log_entries=20, entry_names=1, chunk_bytes=100_000))
     _leave_behind(cluster)
     cluster.isolate("b")

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from namestore.client.async_client import NameStore, ReservedBlock
-from namestore.client.batcher import Lookup, Register
+from namestore.client.batcher import Lookup, Registration
 from namestore.client.connection import NoAnswer
 from namestore.client.streams import ChangeFeed, Incoming
 from namestore.client.values import NameEvent, NameRecord, RegisterResult, record_from
@@ -150,7 +150,7 @@ async def called(names: NameStore, method: Method, request: Any, seconds: float)
         return await _exported(names, request, seconds)
     if method is REGISTER:
         asked = request.name, request.owner, request.payload, request.request_id, ttl_of(request)
-        wanted = Register(*asked, request.override)
+        wanted = Registration(*asked, request.override)
         return register_response(await channel.call(REGISTER, wanted, seconds))
     if method is LOOKUP:
         lookup = Lookup(

@@ -23,7 +23,7 @@ from namestore.core.commands import (
 )
 from namestore.core.identities import database_in
 from namestore.core.limits import SWEEP_INTERVAL_MS
-from namestore.core.values import Database
+from namestore.core.values import StoredDatabase
 from tests.properties.registry_model import Answer, Holding, RegistryModel
 from tests.simulation.watch import Violation
 from tests.simulation.wire import LABEL, uses_label
@@ -54,7 +54,7 @@ class LabelModel(RegistryModel):
 
     def check_label(self, view: Any) -> None:
         """Raises `Violation` unless a state has the same database and servers."""
-        record = databases.stored(queries.trial(view), LABEL) or Database(LABEL, 0)
+        record = databases.stored(queries.trial(view), LABEL) or StoredDatabase(LABEL, 0)
         found = record.identity, {each.identity for each in record.servers}
         expected = self._database, set(self._servers)
         if found != expected:

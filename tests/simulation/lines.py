@@ -211,7 +211,7 @@ class SimNetwork:
 
 
 class SimConnection:
-    """See `namestore.client.connection.Connection`."""
+    """See `namestore.client.connection.GrpcConnection`."""
 
     def __init__(self, network: SimNetwork, host: Any, endpoint: str) -> None:
         self.network, self.host, self.endpoint = network, host, endpoint
@@ -225,7 +225,7 @@ class SimConnection:
         host.attempts[self] = None
 
     def begin(self, method: Method, receiver: Receiver, timeout: float | None = None) -> SimCall:
-        """See `Connection`."""
+        """See `GrpcConnection`."""
         if self.is_closed:
             raise NoAnswer(self.endpoint, Silence.UNSENT, "the connection is closed")
         call = SimCall(self, method, receiver, timeout)
@@ -233,7 +233,7 @@ class SimConnection:
         return call
 
     def close(self) -> None:
-        """See `Connection`."""
+        """See `GrpcConnection`."""
         self.end("the client was closed")
 
     def node_died(self) -> None:
@@ -289,7 +289,7 @@ class SimConnection:
 
 
 class SimCall:
-    """See `namestore.client.connection.Call`."""
+    """See `namestore.client.connection.GrpcCall`."""
 
     def __init__(
         self,
@@ -309,7 +309,7 @@ class SimCall:
     # -- the caller's end -------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        """See `Call`."""
+        """See `GrpcCall`."""
         connection, world = self._connection, self._connection.world
         connection.say("->", message)
         data = message.SerializeToString()
@@ -318,19 +318,19 @@ class SimCall:
         self._repeat(message)
 
     def finish(self) -> None:
-        """See `Call`. No handler here waits for the end of the requests."""
+        """See `GrpcCall`. No handler here waits for the end of the requests."""
 
     def cancel(self) -> None:
-        """See `Call`."""
+        """See `GrpcCall`."""
         self._receiver = None
         self._leave()
 
     def pause(self) -> None:
-        """See `Call`."""
+        """See `GrpcCall`."""
         self._is_paused = True
 
     def resume(self) -> None:
-        """See `Call`."""
+        """See `GrpcCall`."""
         self._is_paused = False
         for _ in range(self._untaken):
             self._take()

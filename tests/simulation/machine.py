@@ -20,7 +20,7 @@ from namestore.raft.admin import AdminRequest, Transfer
 from namestore.raft.membership import Member, Membership
 from namestore.raft.messages import Hello, Message, VoteResult, encode
 from namestore.raft.raft import Raft
-from namestore.raft.settings import Identity, Seams, Settings, Timing
+from namestore.raft.settings import NodeIdentity, RaftSettings, Seams, Timing
 from namestore.storage.data_dir import reconcile
 from namestore.storage.errors import REMEDY
 from namestore.storage.wal import WalLimits
@@ -362,8 +362,8 @@ class Machine:
             background=self.background,
             incoming=self.incoming,
         )
-        identity = Identity(self.node_id, self.drive.incarnation, initial)
-        settings = Settings(identity, seams, _TIMING, self.plan.bounds)
+        identity = NodeIdentity(self.node_id, self.drive.incarnation, initial)
+        settings = RaftSettings(identity, seams, _TIMING, self.plan.bounds)
         self.raft_node = node.RaftNode(self.transport, settings)
         self.engine = self.raft_node.raft
         self.server = NodeServer(self, cluster_config(self.file, self.plan))

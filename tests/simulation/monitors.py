@@ -18,8 +18,8 @@ from namestore._engine import MemberInfo
 from namestore.client.values import NodeStatus, status_from
 from namestore.errors import InvalidRequest, NamestoreError, OutcomeUnknown
 from namestore.monitor.hosts import HostsFailed
-from namestore.monitor.plan import Action, Host, Planner, Verb, View, leader_in
-from namestore.monitor.settings import Replicas, Settings
+from namestore.monitor.plan import Action, Host, ObservedCluster, Planner, Verb, leader_in
+from namestore.monitor.settings import MonitorSettings, Replicas
 from namestore.v1.cluster_pb2 import StatusRequest
 from tests.simulation.faults import Operators
 from tests.simulation.lines import Lines
@@ -28,7 +28,7 @@ from tests.simulation.plan import Plan
 from tests.simulation.watch import Violation
 
 # So short that ordinary partitions and restarts also look like deaths.
-_SETTINGS = Settings(
+_SETTINGS = MonitorSettings(
     leader_regions=("west",),
     dead_after=1.5,
     stable_for=0.4,
@@ -142,7 +142,7 @@ class Monitors:
         if not self.undone:
             return
         statuses = {h.node_id: self._status(h) for h in self.hosts if self._answers(h)}
-        step = planner.decide(View(world.now, statuses, self._list()))
+        step = planner.decide(ObservedCluster(world.now, statuses, self._list()))
         if isinstance(step, str):
             world.after(_LOOK_EVERY_S, lambda: self._look(number))
             return

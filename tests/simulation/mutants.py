@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from namestore._log_clock import LogClock
 from namestore.client import batcher, retry
 from namestore.client.connection import NoAnswer, Silence
-from namestore.client.freshness import Seen
+from namestore.client.freshness import SeenRevision
 from namestore.client.retry import Attempts
 from namestore.client.streams import ChangeFeed
 from namestore.core import (
@@ -41,9 +41,9 @@ from namestore.core.policy import KeyKind
 from namestore.core.transaction import Transaction
 from namestore.core.values import (
     ENDS_HOLDING,
-    EventKind,
     Outcome,
     Record,
+    StoredEventKind,
     Verdict,
     decode_record,
     encode,
@@ -54,7 +54,7 @@ from namestore.raft.apply import Applier
 from namestore.raft.raft import KIND_COMMANDS
 from namestore.raft.wall_clocks import WallClocks
 from namestore.rpc import requests, responses
-from namestore.rpc.requests import Feed
+from namestore.rpc.requests import FeedSelection
 from namestore.server.service import (
     background,
     policy_check,
@@ -161,7 +161,7 @@ class IgnoresMinRevision(Planted):
 class ForgetsWhatItSaw(Planted):
     """The client does not remember the revisions of its answers."""
 
-    replaced = ((Seen, "note", lambda seen, revision: None),)
+    replaced = ((SeenRevision, "note", lambda seen, revision: None),)
 
 
 def _heard(way: Any, ticket: Any, decided: Any, answer: Any) -> None:
@@ -200,7 +200,7 @@ _take_granted = batcher.Batcher._take_granted
 def _and_renames(tried: Any, endpoint: str, failure: Any, **what: Any) -> float:
     wait = _failed(tried, endpoint, failure, **what)
     request = tried._request
-    if isinstance(request, batcher.Register | pb.ReleaseRequest):
+    if isinstance(request, batcher.Registration | pb.ReleaseRequest):
         request.request_id = bytes(byte ^ 1 for byte in request.request_id)
     return wait
 
@@ -523,7 +523,7 @@ class HeirsRefused(Planted):
 
 async def _rename_in_two(node: Any, request: Any, timeout: float, *_: Any) -> pb.RenameResponse:
     with node.calls("Rename"):
-        wanted = core.Wanted(request.to_name, request.request_id, request.owner)
+        wanted = core.RequestedName(request.to_name, request.request_id, request.owner)
         (outcome,) = await node.writes.write(core.register([wanted]), timeout)
         if not isinstance(outcome, Outcome) or outcome.verdict is not Verdict.GRANTED:
             return responses.rename_response(outcome)
@@ -561,8 +561,8 @@ class TakesAllThatAreFree(Planted):
 _keep_holding = lifecycle._keep_holding
 
 
-def _unless_handed_over(step: Any, record: Any, kind: EventKind, *more: Any) -> None:
-    if kind is not EventKind.HANDED_OVER:
+def _unless_handed_over(step: Any, record: Any, kind: StoredEventKind, *more: Any) -> None:
+    if kind is not StoredEventKind.HANDED_OVER:
         _keep_holding(step, record, kind, *more)
 
 
@@ -753,7 +753,7 @@ class SquashForgetsEnds(Planted):
 _latest = watch.latest
 
 
-async def _from_what_is_here(watches: Any, what: Feed, timeout: float) -> int:
+async def _from_what_is_here(watches: Any, what: FeedSelection, timeout: float) -> int:
     if what.from_revision:
         return await _first_revision(watches, what, timeout)
     return _next(watches)
@@ -773,7 +773,7 @@ class NowIsThePast(Planted):
     replaced = ((watch.Watches, "_first_revision", _from_what_is_here),)
 
 
-async def _where_others_are(watches: Any, what: Feed, timeout: float) -> int:
+async def _where_others_are(watches: Any, what: FeedSelection, timeout: float) -> int:
     return await _first_revision(watches, dataclasses.replace(what, squash=False), timeout)
 
 
@@ -787,10 +787,10 @@ _change = lifecycle.change
 
 
 def _told_as_reserved(
-    txn: Any, old: Record, new: Record, kind: EventKind, by: str, **options: bool
+    txn: Any, old: Record, new: Record, kind: StoredEventKind, by: str, **options: bool
 ) -> Record:
     changed = _change(txn, old, new, kind, by, **options)
-    if kind is EventKind.CONFIRMED:
+    if kind is StoredEventKind.CONFIRMED:
         reserved = structs.replace(changed, expire_time_ms=old.expire_time_ms)
         txn._records[-1] = encode(reserved)
     return changed
@@ -922,7 +922,9 @@ class EveryWriteRepairs(Planted):
 _read_events = watch.EventReader.read
 
 
-async def _read_across(reader: Any, what: Feed, from_revision: int, *, squash: bool) -> Any:
+async def _read_across(
+    reader: Any, what: FeedSelection, from_revision: int, *, squash: bool
+) -> Any:
     meta = reader._engine.meta
     if meta.restored is not None and from_revision == meta.restored.missing_after_revision + 1:
         from_revision = meta.restored.revision + 1

@@ -23,21 +23,21 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from namestore.core.commands import (
     PERMANENT,
-    Change,
     Claim,
     Command,
     Confirm,
     Erase,
     IndexNames,
     Mode,
+    OwnerCommand,
     PutNamespace,
     Register,
     Release,
     Rename,
     Repair,
+    RequestedName,
     Settle,
     Update,
-    Wanted,
     claim_request_id,
     decode_command,
     decode_entry,
@@ -202,7 +202,7 @@ class Ledger:
             is_repair = isinstance(logged, Repair)
             for command in singles(logged.command if isinstance(logged, Repair) else logged):
                 self._check_judged(command)
-                if isinstance(command, Change):
+                if isinstance(command, OwnerCommand):
                     self._check_meant(command)
                 if isinstance(command, Erase):
                     self._erase(entry.index, command)
@@ -376,7 +376,7 @@ class Ledger:
                 if set(keys) != set(keys_of(pending.pending, name)):
                     raise Violation("judged rightly", f"{name} is indexed by {keys}")
 
-    def _check_meant(self, command: Change) -> None:
+    def _check_meant(self, command: OwnerCommand) -> None:
         """Checks that a change affects the name that its owner wrote, according to the policy."""
         name = command.name
         space = self.model.space(name)
@@ -619,7 +619,7 @@ def ttl_of(request: pb.RegisterRequest) -> int:
     return milliseconds(request.ttl) or (0 if request.default_ttl else PERMANENT)
 
 
-def _as_wanted(wanted: Wanted) -> tuple[object, ...]:
+def _as_wanted(wanted: RequestedName) -> tuple[object, ...]:
     return wanted.display_name, wanted.owner, wanted.payload, wanted.ttl_ms, wanted.override
 
 

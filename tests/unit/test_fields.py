@@ -19,9 +19,9 @@ from namestore import DatabaseCalls, NameRecord, NewName, testing
 from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import json_line
 from namestore.client.values import Holding, record_from, register_result_from
-from namestore.core.commands import PERMANENT, Change, Mode, Update, Wanted, register
+from namestore.core.commands import PERMANENT, Mode, OwnerCommand, RequestedName, Update, register
 from namestore.core.policy import PolicyReason
-from namestore.core.values import Outcome, Record, Row, Verdict
+from namestore.core.values import HolderRow, Outcome, Record, Verdict
 from namestore.errors import NotImplementedYet
 from namestore.policy import judge
 from namestore.rpc import requests, responses
@@ -143,7 +143,7 @@ def test_every_field_of_a_record_is_returned() -> None:
     short = {"name", "display_name", "owner", "payload", "create_revision", "create_time"}
     for field in records_pb2.NameRecord.DESCRIPTOR.fields:
         name = own.get(field.name, field.name)
-        value = {str: "other", bytes: b"other", int: 9, bool: True, tuple: (Row("bob"),)}[
+        value = {str: "other", bytes: b"other", int: 9, bool: True, tuple: (HolderRow("bob"),)}[
             type(getattr(record, name))
         ]
         changed = replace(record, **{name: value})
@@ -152,7 +152,7 @@ def test_every_field_of_a_record_is_returned() -> None:
             assert not responses.has_short_form(changed), field.name
 
 
-_KEPT = [name for name in Wanted.__struct_fields__ if name in Record.__struct_fields__]
+_KEPT = [name for name in RequestedName.__struct_fields__ if name in Record.__struct_fields__]
 _KEPT.remove("adopted")  # a repeated adoption has another answer
 
 
@@ -163,7 +163,7 @@ _KEPT.remove("adopted")  # a repeated adoption has another answer
 def test_every_field_of_a_register_is_stored_on_every_path(
     field: str, ttl_ms: int, count: int, mode: Mode
 ) -> None:
-    plain = [Wanted(f"user:{n}", b"r%d" % n, "ann", ttl_ms=ttl_ms) for n in range(count)]
+    plain = [RequestedName(f"user:{n}", b"r%d" % n, "ann", ttl_ms=ttl_ms) for n in range(count)]
     value = {str: "other", bytes: b"other", bool: True}[type(getattr(plain[-1], field))]
     wanted = replace(plain[-1], **{field: value})
     registry = RegistryDriver()
@@ -175,13 +175,13 @@ def test_every_field_of_a_register_is_stored_on_every_path(
         assert getattr(registry.record(wanted.name), field) == value
 
 
-_CHANGED = Update.__struct_fields__[len(Change.__struct_fields__) :]
+_CHANGED = Update.__struct_fields__[len(OwnerCommand.__struct_fields__) :]
 
 
 @pytest.mark.parametrize("field", [each for each in _CHANGED if each != "identity"])
 def test_every_field_of_an_update_is_in_the_record(field: str) -> None:
     registry, kept = RegistryDriver(), field.removeprefix("new_")
-    (granted,) = registry.decide(register([Wanted("user:a", b"r", "ann")]))
+    (granted,) = registry.decide(register([RequestedName("user:a", b"r", "ann")]))
     value = {str: "other", bytes: b"other"}[type(getattr(granted.record, kept))]
     registry.decide(Update(b"u", "user:a", "ann", **{"database": "", field: value}))
     assert getattr(registry.record("user:a"), kept) == value
@@ -196,11 +196,11 @@ def test_every_refusal_has_a_message_that_hides_the_holder(name: str) -> None:
     result: responses.Result
     if name in ("RESERVED_WORD", "INVALID_BY_POLICY"):  # decided before the log
         reason = PolicyReason.RESERVED_WORD if name == "RESERVED_WORD" else PolicyReason.TOO_SHORT
-        result = responses.RefusedByPolicy(judge.Refusal(reason, "the policy's words"), 1)
+        result = responses.RefusedByPolicy(judge.PolicyRefusal(reason, "the policy's words"), 1)
         expected = "The policy's words."
     else:
         registry = RegistryDriver()
-        registry.decide(register([Wanted("user:secret", b"s", "secret")]))
+        registry.decide(register([RequestedName("user:secret", b"s", "secret")]))
         result = Outcome(Verdict[name], 1, registry.record("user:secret"), in_way="user:secret")
         expected = Refusal[name].message
     response = responses.register_response(result)

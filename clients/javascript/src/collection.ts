@@ -7,7 +7,7 @@
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { type NameField, valueAt } from "./fields.js";
 import { hex, keyFrom, keyOf, ownerOf } from "./keys.js";
-import type { Label } from "./label.js";
+import type { CollectionLabel } from "./label.js";
 import { type Document, type Key, type Origin, STAMP, type Store } from "./store.js";
 
 const IDENTITY_DIGITS = 12;
@@ -38,7 +38,7 @@ export class Collection {
   constructor(
     readonly store: Store,
     readonly fields: readonly NameField[],
-    readonly label: Label,
+    readonly label: CollectionLabel,
   ) {
     this.paths = [...new Set(fields.flatMap((field) => field.paths))];
   }

@@ -11,7 +11,7 @@ import {
 } from "./errors.js";
 import { isPlain, matches, NameField, need, type Scoped, type Slug, withValue } from "./fields.js";
 import { textOf } from "./keys.js";
-import { Label } from "./label.js";
+import { CollectionLabel } from "./label.js";
 import { heal, type ReconcileOptions, reconcile } from "./reconcile.js";
 import type { Report } from "./report.js";
 import { slugCandidates } from "./slugs.js";
@@ -72,7 +72,11 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       need(same.length === 1, path, "in its own namespace");
       need(!scope || !Object.hasOwn(fields, scope), path, "given a scope that is not a name");
     }
-    this.#collection = new Collection(store, this.fields, new Label(client, database, this.fields));
+    this.#collection = new Collection(
+      store,
+      this.fields,
+      new CollectionLabel(client, database, this.fields),
+    );
     this.#stamps = new Stamps(client, this.#collection, database);
     const watched = watchedBy.get(client);
     if (!watched) return;

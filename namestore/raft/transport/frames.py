@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from zlib import crc32
 
-from namestore.raft.messages import REASON_CHARACTERS_MAX, Hello, Ping, Pong, Refused, encode
+from namestore.raft.messages import REASON_CHARACTERS_MAX, Hello, Ping, Pong, Rejection, encode
 
 HEADER = struct.Struct(">I")
 _CHECKSUM = struct.Struct(">I")
@@ -95,14 +95,14 @@ PING_FRAME = frame(encode(Ping()))
 PONG_FRAME = frame(encode(Pong()))
 
 
-def greeting_frame(greeting: Hello | Refused) -> bytes:
+def greeting_frame(greeting: Hello | Rejection) -> bytes:
     """Encodes a greeting or a refusal as a frame."""
     return frame(encode(greeting))
 
 
 def refusal_frame(reason: str) -> bytes:
     """Encodes the reason for a refusal as a frame, shortened if needed."""
-    return greeting_frame(Refused(printable(reason)))
+    return greeting_frame(Rejection(printable(reason)))
 
 
 def printable(reason: str) -> str:

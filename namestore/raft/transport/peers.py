@@ -21,12 +21,12 @@ from pysyncobj.node import Node
 from namestore._config import split_address
 from namestore.raft.messages import Hello
 from namestore.raft.transport.connection import (
-    Connection,
-    Link,
+    FramedSocket,
+    LinkPhase,
     LinkSet,
     MakeLink,
-    Network,
-    Phase,
+    PeerLink,
+    PeerNetwork,
 )
 from namestore.raft.transport.sockets import (
     ConnectionLost,
@@ -102,7 +102,7 @@ class Peer:
     def __init__(self, node: Node, addresses: Sequence[str], now: float) -> None:
         self.node = node
         self.addresses = addresses
-        self.link: Link | None = None
+        self.link: PeerLink | None = None
         self.resolving = False
         self.next_dial_at = now
         self.deserted = False
@@ -201,7 +201,7 @@ class Dialer:
 
     def __init__(
         self,
-        network: Network,
+        network: PeerNetwork,
         quiet: RateLimitedLog,
         wake: Callable[[], None],
         make_link: MakeLink,
@@ -261,7 +261,7 @@ class Dialer:
             self.failed(peer, str(error), now, refused=refused)
             return
         tls = None if self._net.tls is None else TlsStream(self._net.tls.current(), False)
-        connection = Connection(sock, tls, connecting=True)
+        connection = FramedSocket(sock, tls, connecting=True)
         deadline = now + self._net.limits.connect_timeout_ms / 1000
         peer.link = self._make_link(connection, peer.node.id, peer.address, deadline)
 
@@ -274,7 +274,7 @@ class Dialer:
             again = peer.refused(now)
         else:
             peer.is_there()
-            was_live = link is not None and link.phase is Phase.LIVE
+            was_live = link is not None and link.phase is LinkPhase.LIVE
             again = was_live and peer.ended(now, self._net.retry_s)
         if not again:
             peer.pause(now, self._net.retry_s, self._net.rng)
@@ -352,7 +352,7 @@ class Listener:
 
     SOURCE = "listener"
 
-    def __init__(self, address: str, network: Network, links: LinkSet) -> None:
+    def __init__(self, address: str, network: PeerNetwork, links: LinkSet) -> None:
         self._address = address
         self._net = network
         self._links = links
@@ -418,16 +418,16 @@ class Acceptor:
     """
 
     def __init__(
-        self, listener: Listener, network: Network, quiet: RateLimitedLog, make_link: MakeLink
+        self, listener: Listener, network: PeerNetwork, quiet: RateLimitedLog, make_link: MakeLink
     ) -> None:
         self._listener = listener
-        self.incoming: dict[str, Link] = {}
-        self._strangers: dict[Link, None] = {}
+        self.incoming: dict[str, PeerLink] = {}
+        self._strangers: dict[PeerLink, None] = {}
         self._net = network
         self._quiet = quiet
         self._make_link = make_link
 
-    def accept(self, now: float) -> list[Link]:
+    def accept(self, now: float) -> list[PeerLink]:
         """Accepts waiting connections. Returns surplus links, which the caller must drop."""
         try:
             accepted = self._listener.accept(now)
@@ -449,7 +449,7 @@ class Acceptor:
             return
         tls = None if self._net.tls is None else TlsStream(self._net.tls.current(), True)
         deadline = now + self._net.limits.greeting_timeout_ms / 1000
-        self._strangers[self._make_link(Connection(sock, tls), None, host, deadline)] = None
+        self._strangers[self._make_link(FramedSocket(sock, tls), None, host, deadline)] = None
 
     def reason_to_refuse(self, hello: Hello) -> str | None:
         """Why no further node can connect, or None if there is room."""
@@ -458,19 +458,19 @@ class Acceptor:
             return None
         return f"{crowd} nodes are already connected, which is the maximum"
 
-    def has_newer(self, link: Link) -> bool:
+    def has_newer(self, link: PeerLink) -> bool:
         """Whether the same node has a newer connection."""
         known = self.incoming.get(link.node_id)
         return known is not None and known.number > link.number
 
-    def admit(self, link: Link) -> Link | None:
+    def admit(self, link: PeerLink) -> PeerLink | None:
         """Makes a link the live one of its node. Returns the link that it replaces."""
         self._strangers.pop(link, None)
         old = self.incoming.get(link.node_id)
         self.incoming[link.node_id] = link
         return old
 
-    def forget(self, link: Link) -> None:
+    def forget(self, link: PeerLink) -> None:
         """Removes a closed link."""
         self._strangers.pop(link, None)
         if self.incoming.get(link.node_id) is link:

@@ -57,7 +57,7 @@ def _look_up(host: str, port: int, flags: int) -> list[SocketAddress]:
     return list(unique)
 
 
-class Answer(NamedTuple):
+class ResolvedHost(NamedTuple):
     """The result of a lookup. If it failed, `found` is empty and `problem` contains the reason."""
 
     host: str
@@ -83,7 +83,7 @@ class Resolver:
         self._wake = wake
         self._lookup = lookup
         self.under_way: set[tuple[str, int]] = set()
-        self._answers: SimpleQueue[Answer] = SimpleQueue()
+        self._answers: SimpleQueue[ResolvedHost] = SimpleQueue()
         # The last results, for when no name server answers.
         self._latest: dict[tuple[str, int], list[SocketAddress]] = {}
 
@@ -99,23 +99,25 @@ class Resolver:
         try:
             thread.start()
         except RuntimeError as error:  # the system cannot start another thread now
-            self._answers.put(Answer(host, port, [], f"cannot resolve {host}: {error}"))
+            self._answers.put(ResolvedHost(host, port, [], f"cannot resolve {host}: {error}"))
             self._wake()
 
     def _run(self, host: str, port: int) -> None:
         try:
             found = self._latest[host, port] = self._lookup(host, port)
-            answer = Answer(host, port, found, "")
+            answer = ResolvedHost(host, port, found, "")
         except (OSError, UnicodeError) as error:
             is_silent = getattr(error, "errno", None) == socket.EAI_AGAIN
             latest = self._latest.get((host, port), []) if is_silent else []
-            answer = Answer(host, port, latest, "" if latest else f"cannot resolve {host}: {error}")
+            answer = ResolvedHost(
+                host, port, latest, "" if latest else f"cannot resolve {host}: {error}"
+            )
         self._answers.put(answer)
         self._wake()
 
-    def answers(self) -> list[Answer]:
+    def answers(self) -> list[ResolvedHost]:
         """The answers since the last call. Only for the Raft thread."""
-        taken: list[Answer] = []
+        taken: list[ResolvedHost] = []
         while not self._answers.empty():
             answer = self._answers.get()
             self.under_way.discard((answer.host, answer.port))

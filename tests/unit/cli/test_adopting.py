@@ -95,14 +95,16 @@ def test_a_repetition_sends_only_the_remaining_rows_and_estimates_their_time(
 def test_several_pages_are_under_way_but_not_all(monkeypatch: pytest.MonkeyPatch) -> None:
     """One at a time would be slow with a distant registry, and all would fill the memory."""
     monkeypatch.setattr(_source, "BATCH_REQUESTS_MAX", 1)
-    rows = iter([_source.Row(key, f"user:{key}", str(key), "eu") for key in range(100)])
+    rows = iter([_source.SourceRow(key, f"user:{key}", str(key), "eu") for key in range(100)])
     pair = threading.Barrier(2)
 
-    def send(page: list[_source.Row]) -> None:
+    def send(page: list[_source.SourceRow]) -> None:
         if page[0].owner in ("0", "1"):
             pair.wait(60)
 
-    results = _adoption.in_pages(_source.RowSource(print), rows, send, _progress.Step(print, ""))
+    results = _adoption.in_pages(
+        _source.RowSource(print), rows, send, _progress.StepProgress(print, "")
+    )
     next(results)
     assert len(list(rows)) > 80
     list(results)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from namestore.core import backup, queries
-from namestore.core.commands import PutNamespace, Release, Wanted, register
+from namestore.core.commands import PutNamespace, Release, RequestedName, register
 from namestore.core.keys import META_KEY, RESTORE_KEY, events_key
 from namestore.core.policy import HoldBack, Policy
 from namestore.core.values import Verdict, encode_policy
@@ -90,7 +90,9 @@ def test_until_a_restore_is_complete_nothing_else_changes_the_registry(
     life.take("post:2")
     later = chunks_of(life)
     registry = restored(chunks[:1])
-    stranger = register([Wanted("user:new", b"1", "x"), Wanted("user:ann", b"2", "x")])
+    stranger = register(
+        [RequestedName("user:new", b"1", "x"), RequestedName("user:ann", b"2", "x")]
+    )
     changes = (
         stranger,
         Release(b"3", "user:ann", "o"),

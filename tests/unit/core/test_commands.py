@@ -24,8 +24,8 @@ from namestore.core.commands import (
     Register,
     Release,
     Rename,
+    RequestedName,
     Update,
-    Wanted,
     decode_command,
     decode_entry,
     encode_command,
@@ -47,16 +47,16 @@ _PUT = PutNamespace(b"r", "user", encode_policy(Policy()), 0)
 
 def test_the_columns_of_a_register_expand_to_rows() -> None:
     many = [
-        Wanted("user:a", b"1", "ann", b"p", "user:A", 0, (Judgement(1, ((1, "a"),)),)),
-        Wanted("user:b", b"2", "bob"),
+        RequestedName("user:a", b"1", "ann", b"p", "user:A", 0, (Judgement(1, ((1, "a"),)),)),
+        RequestedName("user:b", b"2", "bob"),
     ]
     command = register(many)
     assert list(rows(decode_command(encode_command(command)))) == many  # type: ignore[arg-type]
     assert register([many[1]]) == Register(("user:b",), Mode.INDEPENDENT, (b"2",), ("bob",))
     shared = Register(("a:a", "a:b"), Mode.INDEPENDENT, (b"1", b"2"), ("ann",), (b"p",))
     assert list(rows(shared)) == [
-        Wanted("a:a", b"1", "ann", b"p"),
-        Wanted("a:b", b"2", "ann", b"p"),
+        RequestedName("a:a", b"1", "ann", b"p"),
+        RequestedName("a:b", b"2", "ann", b"p"),
     ]
 
 

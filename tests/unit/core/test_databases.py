@@ -1,4 +1,4 @@
-"""The parts of labels that need a clock or a restore: servers, opening, and the age of evidence."""
+"""The parts of labels that need a clock or a restore: servers, opening, and former names."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from namestore.core.commands import (
     Repair,
     ReplaceDatabase,
     ReportDatabase,
-    Wanted,
+    RequestedName,
     register,
 )
 from namestore.core.databases import stored
 from namestore.core.queries import trial
-from namestore.core.values import Comparison, Verdict
+from namestore.core.values import StoredComparison, Verdict
 from tests.support.registry_driver import RegistryDriver
 from tests.unit.core.test_closing import restored
 
@@ -37,12 +37,14 @@ def sweep(registry: RegistryDriver, identity: str, *others: str, after_ms: int =
 
 
 def compare(registry: RegistryDriver, identity: str, **counts: int) -> None:
-    found = Comparison(**{"revision": registry.meta.revision, "rows": 0, "matching": 0} | counts)
+    found = StoredComparison(
+        **{"revision": registry.meta.revision, "rows": 0, "matching": 0} | counts
+    )
     registry.decide(ReportDatabase("eu", identity, compared=(("user", found),)))
 
 
-def row(owner: str, identity: str = "db/1", database: str = "eu") -> Wanted:
-    return Wanted(
+def row(owner: str, identity: str = "db/1", database: str = "eu") -> RequestedName:
+    return RequestedName(
         "user:a", owner.encode(), owner, database=database, adopted=True, identity=identity
     )
 
@@ -77,7 +79,7 @@ def test_the_record_of_a_label_stays_small_and_has_room_for_comparisons() -> Non
         verdict = registry.decide(ReportDatabase("eu", "db/1", uses=uses))[0].verdict
         added += 1
     assert verdict is Verdict.TOO_MANY_NAMESPACES
-    compared = tuple((f"n{each}", Comparison(0, 10**9, 10**9)) for each in range(added - 1))
+    compared = tuple((f"n{each}", StoredComparison(0, 10**9, 10**9)) for each in range(added - 1))
     (outcome,) = registry.decide(ReportDatabase("eu", "db/1", compared=compared))
     assert outcome.verdict is Verdict.ACCEPTED
     assert len(registry.state.content[keys.database_key("eu")]) < 32 * 1024
@@ -108,7 +110,7 @@ def test_a_first_protect_that_its_server_did_not_survive_can_be_repeated() -> No
         ("db/1", {"rows": 3, "matching": 2, "missing": 1}),
     ),
 )
-def test_a_restored_registry_opens_only_on_evidence(
+def test_a_restored_registry_opens_only_after_comparisons(
     registry: RegistryDriver, identity: str, counts: Any
 ) -> None:
     registry = restored(registry, registry.clock_ms + 1000)
@@ -140,8 +142,8 @@ def test_a_closed_registry_records_the_rows_of_known_databases(registry: Registr
     assert verdicts == [Verdict.WRONG_DATABASE, Verdict.SHARED, Verdict.TAKEN]
 
 
-def test_evidence_ends_with_its_event(registry: RegistryDriver) -> None:
-    key = keys.evidence_key("user:a", row("ann").row)
+def test_a_former_name_ends_with_its_event(registry: RegistryDriver) -> None:
+    key = keys.former_name_key("user:a", row("ann").row)
     registry.decide(Release(b"r", "user:a", "ann"))
     assert key in registry.state.content
     registry.pass_hours(1)
@@ -158,7 +160,7 @@ def test_evidence_ends_with_its_event(registry: RegistryDriver) -> None:
         (1, False, "never used", Verdict.TAKEN),
     ),
 )
-def test_evidence_covers_a_rows_recent_spellings_until_staff_remove_the_name(
+def test_a_former_name_covers_a_rows_recent_spellings_until_staff_remove_the_name(
     later_spellings: int, by_staff: bool, wanted: str, verdict: Verdict
 ) -> None:
     registry = RegistryDriver()

@@ -11,8 +11,8 @@ from namestore.core.commands import (
     Mode,
     OtherClaim,
     Rename,
+    RequestedName,
     Update,
-    Wanted,
 )
 from namestore.core.idempotency import SCAN_MIN, asked_by, asked_by_command, ids_of
 from namestore.core.keys import outcome_key
@@ -95,7 +95,7 @@ def test_a_repeated_batch_does_not_register_released_names(
     assert held == set()
 
 
-class LaterWanted(Wanted, frozen=True):
+class LaterWanted(RequestedName, frozen=True):
     """A request of a later release."""
 
     colour: str = ""
@@ -110,8 +110,8 @@ class LaterUpdate(Update, frozen=True, tag=4):
 def test_a_request_keeps_its_fingerprint_when_a_release_adds_a_field() -> None:
     """Otherwise a retry during an upgrade is refused, and replicas store different bytes."""
     wanted = ("user:a", b"r1", "ann", b"pay")
-    assert asked_by(LaterWanted(*wanted)) == asked_by(Wanted(*wanted))
-    assert asked_by(LaterWanted(*wanted, colour="red")) != asked_by(Wanted(*wanted))
+    assert asked_by(LaterWanted(*wanted)) == asked_by(RequestedName(*wanted))
+    assert asked_by(LaterWanted(*wanted, colour="red")) != asked_by(RequestedName(*wanted))
     update = (b"r1", "user:a", "ann")
     assert asked_by_command(LaterUpdate(*update)) == asked_by_command(Update(*update))
     assert asked_by_command(LaterUpdate(*update, colour="red")) != asked_by_command(Update(*update))

@@ -17,7 +17,7 @@ _INDEPENDENT = (
     keys.OUTCOME_PREFIX,
     keys.OUTCOME_TIME_PREFIX,
     keys.DATABASE_PREFIX,
-    keys.EVIDENCE_PREFIX,
+    keys.FORMER_NAME_PREFIX,
 )
 
 

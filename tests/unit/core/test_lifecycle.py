@@ -8,10 +8,10 @@ from namestore.core import queries
 from namestore.core.commands import (
     PERMANENT,
     Candidate,
-    Change,
     Claim,
     Confirm,
     Entry,
+    OwnerCommand,
     Release,
     Rename,
     Settle,
@@ -141,7 +141,7 @@ def test_of_many_look_alikes_the_longest_hold_back_is_remembered() -> None:
 
 
 @pytest.mark.parametrize("change", (Release, Confirm, Update, Rename))
-def test_only_its_owner_changes_a_holding(change: type[Change]) -> None:
+def test_only_its_owner_changes_a_holding(change: type[OwnerCommand]) -> None:
     life = Life()
     life.take("user:a", "ann")
     to_name = {"to_name": "user:b"} if change is Rename else {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from namestore.core import queries
-from namestore.core.commands import AbandonPolicy, Judgement, Wanted
+from namestore.core.commands import AbandonPolicy, Judgement, RequestedName
 from namestore.core.commands import register as register_command
 from namestore.core.policy import Policy
 from tests.support.lives import Life
@@ -59,7 +59,7 @@ def test_a_large_namespace_is_indexed_in_bounded_steps() -> None:
     judged = (Judgement(2),)
     for start in range(0, 2500, 500):
         many = [
-            Wanted(f"user:{n:05}", b"%d" % n, "ann", judgements=judged)
+            RequestedName(f"user:{n:05}", b"%d" % n, "ann", judgements=judged)
             for n in range(start, start + 500)
         ]
         life.registry.apply(register_command(many))

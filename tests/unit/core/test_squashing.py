@@ -9,7 +9,7 @@ import pytest
 from namestore.core import queries
 from namestore.core.commands import PERMANENT
 from namestore.core.queries import latest
-from namestore.core.values import Event, EventKind
+from namestore.core.values import Event, StoredEventKind
 from namestore.policy import Policy
 from tests.support.lives import Life
 
@@ -66,7 +66,7 @@ def test_squashing_keeps_policy_events() -> None:
     life.take("user:a")
     life.let_go("user:a")
     kinds = [event.kind for event in latest(life.registry.view(), _events(life))]
-    assert kinds[-1] is EventKind.RELEASED
+    assert kinds[-1] is StoredEventKind.RELEASED
     assert kinds[:-1] == [event.kind for event in _events(life) if event.record is None] != []
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from namestore._config import split_address
 from namestore.errors import ConfigError
-from namestore.localcluster._regions import Network
+from namestore.localcluster._regions import RegionNetwork
 
 
 class _Echo(socketserver.BaseRequestHandler):
@@ -31,7 +31,7 @@ def echo() -> Iterator[str]:
 
 
 def test_a_link_delays_data_and_keeps_its_order_despite_jitter_and_loss(echo: str) -> None:
-    with Network({("a", "b"): 0.05}) as network:
+    with RegionNetwork({("a", "b"): 0.05}) as network:
         link = network.link("b", "a")
         link.jitter, link.loss = 0.01, 0.1
         address = network.proxy(echo, lambda first: link)
@@ -46,7 +46,7 @@ def test_a_link_delays_data_and_keeps_its_order_despite_jitter_and_loss(echo: st
 
 
 def test_a_cut_link_holds_data_back_until_it_heals(echo: str) -> None:
-    with Network({("a", "b"): 0.0}) as network:
+    with RegionNetwork({("a", "b"): 0.0}) as network:
         address = network.proxy(echo, network.link("a", "b"))
         with socket.create_connection(split_address(address), timeout=0.2) as caller:
             network.cut_off("a")
@@ -60,4 +60,4 @@ def test_a_cut_link_holds_data_back_until_it_heals(echo: str) -> None:
 
 def test_every_pair_of_regions_needs_a_round_trip() -> None:
     with pytest.raises(ConfigError, match="'a' and 'c'"):
-        Network({("a", "b"): 0.1, ("b", "c"): 0.1})
+        RegionNetwork({("a", "b"): 0.1, ("b", "c"): 0.1})

@@ -15,7 +15,7 @@ from namestore.client.values import MemberState
 from namestore.errors import ConfigError
 from namestore.localcluster import LocalCluster
 from namestore.monitor import hosts
-from namestore.monitor.hosts import Hosts, HostsFailed
+from namestore.monitor.hosts import HostsCommand, HostsFailed
 from namestore.monitor.plan import Host
 from namestore.monitor.settings import Replicas, load
 
@@ -50,8 +50,8 @@ def test_mistakes_in_the_file_are_explained(tmp_path: Path, text: str, complaint
         load(tmp_path / "monitor.toml")
 
 
-def shell(script: str, directory: Path) -> Hosts:
-    return Hosts(["sh", "-c", script, "hosts"], directory)
+def shell(script: str, directory: Path) -> HostsCommand:
+    return HostsCommand(["sh", "-c", script, "hosts"], directory)
 
 
 def test_the_command_gets_its_arguments_and_may_leave_a_process_behind(tmp_path: Path) -> None:

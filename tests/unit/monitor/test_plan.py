@@ -10,12 +10,12 @@ import pytest
 
 from namestore.client.values import MemberState, NodeRole, NodeStatus, PeerState
 from namestore.monitor.hosts import HostsFailed
-from namestore.monitor.plan import Action, Host, Planner, Verb, View
-from namestore.monitor.settings import Replicas, Settings
+from namestore.monitor.plan import Action, Host, ObservedCluster, Planner, Verb
+from namestore.monitor.settings import MonitorSettings, Replicas
 from tests.support.observed_store import status_of
 
 MINUTE, HOUR = 60, 3600
-REPLACES = Settings(dead_after=10 * MINUTE, hosts=("hosts",))
+REPLACES = MonitorSettings(dead_after=10 * MINUTE, hosts=("hosts",))
 REPLACEMENT = ["create n3-gen2", "add n3-gen2", "remove n3", "promote n3-gen2", "destroy n3"]
 
 
@@ -27,7 +27,7 @@ class Model:
         reports: What a node reports of itself, beyond the usual.
     """
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: MonitorSettings) -> None:
         self.settings, self.planner = settings, Planner(settings)
         self.now, self.leader, self.said = 0, "n1", ""
         regions = {"n1": "us", "n2": "eu", "n3": "ap"}
@@ -49,7 +49,7 @@ class Model:
             self.now += 10
             self._heard |= {n: self.now for n in self.members if self._reach(self.leader, n)}
             statuses = {n: self._status(n) for n in self.members if self._reach("monitor", n)}
-            step = self.planner.decide(View(self.now, statuses, self.hosts))
+            step = self.planner.decide(ObservedCluster(self.now, statuses, self.hosts))
             if isinstance(step, str):
                 self.said = step
             else:
@@ -102,7 +102,7 @@ class Model:
         return None
 
 
-def without_n3(settings: Settings = REPLACES) -> Model:
+def without_n3(settings: MonitorSettings = REPLACES) -> Model:
     model = Model(settings)
     model.down.add("n3")
     return model
@@ -117,8 +117,10 @@ def test_a_dead_voter_is_replaced_in_its_region() -> None:
     assert model.said == ""
 
 
-@pytest.mark.parametrize("settings", (Settings(hosts=("hosts",)), Settings(dead_after=600)))
-def test_no_voter_is_replaced_without_dead_after_and_a_command(settings: Settings) -> None:
+@pytest.mark.parametrize(
+    "settings", (MonitorSettings(hosts=("hosts",)), MonitorSettings(dead_after=600))
+)
+def test_no_voter_is_replaced_without_dead_after_and_a_command(settings: MonitorSettings) -> None:
     assert without_n3(settings).run(HOUR) == []
 
 
@@ -257,14 +259,14 @@ def test_only_hosts_that_a_monitor_has_created_or_replaced_are_destroyed() -> No
 
 
 def test_dead_replicas_of_an_autoscaler_are_removed() -> None:
-    model = Model(Settings(dead_after=10 * MINUTE))
+    model = Model(MonitorSettings(dead_after=10 * MINUTE))
     model.members["r1"] = MemberState("r1", "", "", voter=False, replica=True)
     model.down.add("r1")
     assert model.run(HOUR) == ["remove r1"]
 
 
 def test_each_transfer_doubles_the_wait_for_the_next_one() -> None:
-    model, waits = Model(Settings(leader_regions=("eu", "ap"))), []
+    model, waits = Model(MonitorSettings(leader_regions=("eu", "ap"))), []
     for _ in range(3):
         model.leader, began = "n1", model.now + 10
         assert model.run(HOUR, until="transfer n2") == ["transfer n2"]
@@ -274,7 +276,7 @@ def test_each_transfer_doubles_the_wait_for_the_next_one() -> None:
 
 
 def test_reach_counts_more_than_the_region_and_a_node_with_warnings_does_not_lead() -> None:
-    model = Model(Settings(leader_regions=("us",)))
+    model = Model(MonitorSettings(leader_regions=("us",)))
     model.cuts = [{"n1", "n2"}]
     model.reports = {"n3": {"warnings": ("slow disk", "shared")}, "n1": {"warnings": ("shared",)}}
     assert model.run(HOUR) == []
@@ -283,7 +285,7 @@ def test_reach_counts_more_than_the_region_and_a_node_with_warnings_does_not_lea
 
 
 def test_replicas_follow_the_load_within_their_limits() -> None:
-    model = Model(Settings(hosts=("hosts",), replicas={"ap": Replicas(1, 2)}))
+    model = Model(MonitorSettings(hosts=("hosts",), replicas={"ap": Replicas(1, 2)}))
     assert model.run(HOUR) == ["create ap-replica1", "add ap-replica1"]
     model.reports = {node: {"busy": 0.9} for node in ("n3", "ap-replica1", "ap-replica2")}
     assert model.run(2 * MINUTE) == []

@@ -9,7 +9,7 @@ import pytest
 
 from namestore.client.values import EndpointStatus, MemberState, NodeRole
 from namestore.monitor import run
-from namestore.monitor.settings import Settings
+from namestore.monitor.settings import MonitorSettings
 from tests.support.observed_store import status_of
 
 
@@ -33,5 +33,5 @@ def test_an_outdated_node_does_not_make_it_forget_the_members(
 
     client.return_value.cluster.status = status
     monkeypatch.setattr(run, "NameStore", client)
-    run.Monitor(Settings(), n1.grpc_address, {}, lambda _: None).run(stop, every=0)
+    run.Monitor(MonitorSettings(), n1.grpc_address, {}, lambda _: None).run(stop, every=0)
     assert n2.grpc_address in client.call_args.args[0]

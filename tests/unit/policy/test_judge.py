@@ -8,7 +8,7 @@ import pytest
 
 from namestore.core.policy import KeyKind, Policy, PolicyReason, Profile
 from namestore.policy.confusables import ORIGINAL_BYTES_MAX, SKELETON_BYTES_MAX
-from namestore.policy.judge import Judge, Judged, Refusal
+from namestore.policy.judge import Judge, Judged, PolicyRefusal
 
 USERS = Judge(Policy(profile=Profile.USERNAME, look_alikes=True, reserved_shipped=True))
 
@@ -19,9 +19,9 @@ def _judged(judge: Judge, label: str) -> Judged:
     return judged
 
 
-def _refusal(policy: Policy, label: str) -> Refusal:
+def _refusal(policy: Policy, label: str) -> PolicyRefusal:
     refusal = Judge(policy).judge(label)
-    assert isinstance(refusal, Refusal)
+    assert isinstance(refusal, PolicyRefusal)
     return refusal
 
 
@@ -112,7 +112,7 @@ def test_look_alikes_share_a_key_and_are_different_names(labels: str) -> None:
 )
 def test_reserved_words_are_refused_with_the_word(label: str, word: str) -> None:
     refusal = USERS.judge(label)
-    assert isinstance(refusal, Refusal)
+    assert isinstance(refusal, PolicyRefusal)
     assert (refusal.reason, refusal.word) == (PolicyReason.RESERVED_WORD, word)
     if word.startswith("*"):
         assert f"must not end with {word[1:]!r}" in refusal.message

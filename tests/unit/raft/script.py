@@ -30,7 +30,7 @@ from namestore.raft.membership import Member, Membership
 from namestore.raft.messages import Message, RequestNumbers, VoteResult
 from namestore.raft.raft import KIND_COMMANDS, Raft
 from namestore.raft.read_index import Read, ReadIndex
-from namestore.raft.settings import Identity, Seams, Settings, Timing
+from namestore.raft.settings import NodeIdentity, RaftSettings, Seams, Timing
 from namestore.storage.interfaces import LogEntry
 from tests.support.memory_stores import MemoryIncoming, MemoryLog, MemoryState
 from tests.support.messages import kind_of
@@ -86,7 +86,7 @@ class _Player:
             lambda job, done: None,
             MemoryIncoming(state.disk),
         )
-        settings = Settings(Identity("a", "disk", members), seams, Timing())
+        settings = RaftSettings(NodeIdentity("a", "disk", members), seams, Timing())
         self.raft = Raft(settings, peers, 0)
         self.reads = ReadIndex(self.raft, RequestNumbers(random.Random(1)), lambda: self.now, 9)
         self._seen = self._state()

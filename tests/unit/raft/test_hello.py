@@ -11,8 +11,8 @@ from typing import Any, cast
 import msgpack
 import pytest
 
-from namestore.raft.messages import Hello, MalformedMessage, Refused, decode_greeting
-from namestore.raft.transport.connection import Connection, ConnectionLost, Gate
+from namestore.raft.messages import Hello, MalformedMessage, Rejection, decode_greeting
+from namestore.raft.transport.connection import ConnectionLost, FramedSocket, Gate
 from namestore.raft.transport.frames import (
     FrameReader,
     MalformedFrame,
@@ -41,7 +41,7 @@ def test_a_greeting_of_another_release_is_read() -> None:
 def test_a_refusal_is_shortened_and_cannot_steer_a_terminal() -> None:
     """A reason is a line of print, whoever wrote it."""
     refused = decode_greeting(body_of(refusal_frame("no\x1b[2J\n\ud800" + "x" * 1000)))
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejection)
     reason = refused.reason
     assert reason.startswith("no?[2J??x")
     assert len(reason) == 500
@@ -62,7 +62,7 @@ def test_a_greeting_has_a_valid_address_or_none(address: str, let_in: bool) -> N
     """What is kept as an address is dialed, and told to others."""
     hello = Hello(1, 1, "demo", "", "n2", "ab", fresh=False, raft_address=address)
     gate = Gate("n1", "demo", lambda: hello, lambda _: None, lambda _: None)
-    connection = cast("Connection", SimpleNamespace(tls=None))
+    connection = cast("FramedSocket", SimpleNamespace(tls=None))
     assert (gate.judge(hello, connection, None) is None) == let_in
 
 
@@ -79,7 +79,7 @@ def test_a_reset_during_connect_is_a_lost_connection() -> None:
                 time.sleep(0.05)
                 return found
 
-        connection = Connection(Slow(), None, connecting=True)
+        connection = FramedSocket(Slow(), None, connecting=True)
         connection._sock.setblocking(False)
         connection._sock.connect_ex(listener.getsockname())
         time.sleep(0.05)

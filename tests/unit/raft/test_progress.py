@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from namestore.raft.progress import Progress
+from namestore.raft.progress import FollowerProgress
 
 WIDE = (10**6, 100)
 
 
-def _replicating(match: int = 5) -> Progress:
-    progress = Progress(next_index=match + 1, now=0.0)
+def _replicating(match: int = 5) -> FollowerProgress:
+    progress = FollowerProgress(next_index=match + 1, now=0.0)
     progress.acknowledged(match)
     return progress
 
@@ -37,7 +37,7 @@ def test_a_second_rejection_of_the_same_gap_is_ignored() -> None:
 
 def test_the_pause_between_probes_doubles() -> None:
     """It may be long, and the link slow: copies of it would only make what is needed later."""
-    progress = Progress(next_index=8, now=0.0)
+    progress = FollowerProgress(next_index=8, now=0.0)
     left = []
     for now in range(1000):
         progress.doubt_probe(now, 1)

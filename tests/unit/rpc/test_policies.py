@@ -10,7 +10,7 @@ import pytest
 from google.protobuf.message import Message
 
 from namestore.core.policy import Policy, Profile
-from namestore.core.values import NamespaceState, encode_policy
+from namestore.core.values import StoredNamespace, encode_policy
 from namestore.errors import InvalidRequest, NotImplementedYet
 from namestore.rpc import policies, requests, responses
 from namestore.v1 import namespaces_pb2 as pb
@@ -101,9 +101,9 @@ def test_a_profile_of_a_later_version_is_refused() -> None:
 
 def test_a_namespace_shows_its_current_and_pending_policies() -> None:
     message = pb.Namespace()
-    responses.fill_namespace(message, "user", NamespaceState())
+    responses.fill_namespace(message, "user", StoredNamespace())
     assert message == pb.Namespace(name="user")
-    space = NamespaceState(3, encode_policy(NAME), 9, encode_policy(EVERYTHING), "user:b")
+    space = StoredNamespace(3, encode_policy(NAME), 9, encode_policy(EVERYTHING), "user:b")
     responses.fill_namespace(message, "user", space)
     assert (message.policy_version, message.pending_version) == (3, 9)
     assert policies.policy_of(message.policy) == NAME

@@ -19,7 +19,7 @@ from namestore.core.commands import decode_command as decoded
 from namestore.core.keys import EXPIRY_PREFIX, expiry_key
 from namestore.core.policy import Policy, Profile
 from namestore.core.queries import events, namespace_state
-from namestore.core.values import NamespaceState, encode_policy
+from namestore.core.values import StoredNamespace, encode_policy
 from namestore.server.service import background, policy_rollout
 from namestore.server.service.background import EXPIRED_AT_ONCE, PAUSE_S, Housekeeping
 from namestore.server.service.node import Node
@@ -71,7 +71,7 @@ class House:
     def proposed(self) -> list[Any]:
         return [decoded(data) for proposal in self.fake.calls.proposals for data in proposal]
 
-    def space(self) -> NamespaceState:
+    def space(self) -> StoredNamespace:
         return namespace_state(self.fake.registry.view(), "user")
 
     @contextmanager
@@ -216,7 +216,7 @@ async def test_a_pending_policy_is_dropped_if_a_name_conflicts(house: House) -> 
     for _ in range(3):
         await house.keeping.round()
         house.pass_seconds(PAUSE_S)
-    assert house.space() == NamespaceState()
+    assert house.space() == StoredNamespace()
     assert house.fake.registry.names() == {"user:Big"}
 
 

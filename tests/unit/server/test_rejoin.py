@@ -13,7 +13,7 @@ from namestore._engine import Role
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState
 from namestore.errors import ConfigError, MemberRemoved, NoQuorum, OutcomeUnknown, Unavailable
 from namestore.raft.node import open_engine
-from namestore.server.recovery import others as others_module
+from namestore.server.recovery import peers as peers_module
 from namestore.server.recovery import rejoin
 from namestore.storage.data_dir import KnownMember, note_members, wipe
 from tests.support.observed_store import status_of
@@ -75,7 +75,7 @@ def leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Leave:
     def leave_and_wipe(
         others: Others, cluster: str = "test", *, confirmed: bool = True
     ) -> Role | None:
-        monkeypatch.setattr(others_module, "NameStore", others)
+        monkeypatch.setattr(peers_module, "NameStore", others)
         config = ClusterConfig(cluster, nodes)
         return rejoin.leave_and_wipe(
             config, "n2", lambda _: confirmed, clock=lambda: others.now, sleep=others.sleep
@@ -151,7 +151,7 @@ async def test_a_node_does_not_join_beside_the_one_that_replaces_it(
     )
     store = Others(status_of("n1", NodeRole.LEADER, members=members))
     store.add_member = MagicMock()
-    monkeypatch.setattr(others_module, "NameStore", store)
+    monkeypatch.setattr(peers_module, "NameStore", store)
     nodes = tuple(NodeConfig(node, f"{node}:1", f"{node}:2", tmp_path / node) for node in NODES)
     with pytest.raises(MemberRemoved, match="n2-gen2 replaces it"):
         await rejoin.join(ClusterConfig("test", nodes), "n2")

@@ -14,7 +14,7 @@ import pytest
 
 from namestore._config import ClusterConfig, NodeConfig
 from namestore.errors import DiskDamaged, OutcomeUnknown, PermissionDenied, StateDiverged
-from namestore.server.recovery import others, rejoin
+from namestore.server.recovery import peers, rejoin
 from namestore.server.recovery.repair import SelfRepair
 from namestore.storage import data_dir
 
@@ -82,7 +82,7 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
             Mock(cluster=Mock(status=lambda: answers, remove_member=made.remove_member))
         )
 
-    monkeypatch.setattr(others, "connect", connect)
+    monkeypatch.setattr(peers, "connect", connect)
     monkeypatch.setattr(rejoin, "_LEADER_SECONDS", 0.0)
     return made
 

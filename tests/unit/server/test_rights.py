@@ -28,7 +28,7 @@ from namestore._config import (
     load,
     unusable_right,
 )
-from namestore.core.commands import PutNamespace, Wanted, register
+from namestore.core.commands import PutNamespace, RequestedName, register
 from namestore.core.policy import Policy, Profile
 from namestore.core.values import Cause, encode_policy
 from namestore.errors import (
@@ -611,7 +611,7 @@ async def test_rights_for_one_namespace_cannot_remove_it_from_a_group() -> None:
 
 async def test_registers_of_known_callers_share_one_answer(node: Node) -> None:
     """The records name the caller, but the answers do not, so the node can combine them."""
-    wanted = [Wanted(f"user:{letter}", letter.encode(), "ann") for letter in "ab"]
+    wanted = [RequestedName(f"user:{letter}", letter.encode(), "ann") for letter in "ab"]
     response = await guarded(node, "register:user:").register_columns([7, 8], register(wanted), 5)
     assert [list(run.ids) for run in response.granted] == [[7, 8]]
 
@@ -670,7 +670,7 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
     for owner in ("ann", ""):
         assert (await ann.check(pb.CheckRequest(names=["user:b"], owner=owner), 5)).results
     batch = [pb.RegisterRequest(name=f"user:{owner}", owner=owner) for owner in ("ann", "bob")]
-    columns = register([Wanted(each.name, each.name.encode(), each.owner) for each in batch])
+    columns = register([RequestedName(each.name, each.name.encode(), each.owner) for each in batch])
     answers = (await ann.register_columns([7, 8], columns, 5)).answers
     assert [(each.id, each.error.code) for each in answers if each.HasField("error")] == [
         (8, Code.PERMISSION_DENIED)
@@ -843,7 +843,9 @@ async def test_callers_that_are_bound_to_owners_have_their_own_request_ids(node:
     for _ in range(2):
         assert (await ann().register(single, 5)).registered
         assert (await ann().register_many(batch, 5)).results[0].registered
-    again = register([Wanted("user:a", b"1", "ann"), Wanted("user:b", b"1\0\0", "ann")])
+    again = register(
+        [RequestedName("user:a", b"1", "ann"), RequestedName("user:b", b"1\0\0", "ann")]
+    )
     response = await ann().register_columns([7, 8], again, 5)
     assert all(each.register.registered for each in response.answers)
 

@@ -18,7 +18,7 @@ from namestore.core.commands import (
     PutNamespace,
     Register,
     Release,
-    Wanted,
+    RequestedName,
     decode_command,
     names_asked,
     register,
@@ -356,7 +356,9 @@ async def test_a_small_write_never_waits_for_the_slow_checks_of_another_caller(
             claim = claims_pb2.ClaimRequest(claim_id="1", database="eu", names=names)
             calls = [node.claim(claim, WAIT, "site")]
         elif write == "columns":
-            many = [Wanted(f"user:zo\u00e9{n}", b"%d" % n, "", by="site") for n in range(200)]
+            many = [
+                RequestedName(f"user:zo\u00e9{n}", b"%d" % n, "", by="site") for n in range(200)
+            ]
             calls = [node.register_columns(range(200), register(many), WAIT)]
         else:
             policy = encode_policy(Policy(reserved=("compiled-by-no-other-test",)))

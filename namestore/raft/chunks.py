@@ -1,7 +1,7 @@
-"""The pieces of a snapshot that a follower has requested, and how many more it may request.
+"""The chunks of a snapshot that a follower has requested, and how many more it may request.
 
-Several pieces travel at once, so that a long link is full. But pieces that wait in a queue delay
-the heartbeats behind them. The window therefore follows the time that a piece takes beyond the
+Several chunks travel at once, so that a long link is full. But chunks that wait in a queue delay
+the heartbeats behind them. The window therefore follows the time that a chunk takes beyond the
 quickest one, as in TCP Vegas (Brakmo and Peterson 1995): a long link is not a narrow one.
 """
 
@@ -11,14 +11,14 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-_PIECES_MAX = 8
+_CHUNKS_MAX = 8
 _WINDOW_BYTES_MIN = 64 * 1024
-# The first piece is small, so that its time is the round trip.
+# The first chunk is small, so that its time is the round trip.
 _FIRST_BYTES = 1024
 
 
 @dataclass(slots=True)
-class Piece:
+class RequestedChunk:
     """A part of a file. `data` is empty until it has arrived."""
 
     file: int
@@ -28,53 +28,53 @@ class Piece:
     data: bytes = b""
 
 
-class Pieces:
+class ChunkWindow:
     """The requests for one snapshot. It has no I/O and no clock.
 
     Args:
         sizes: The size of each file in bytes.
-        piece_bytes_max: The size of the largest piece.
-        queue_s_max: How long a piece may wait behind others, in seconds.
+        chunk_bytes_max: The size of the largest chunk.
+        queue_s_max: How long a chunk may wait behind others, in seconds.
     """
 
-    def __init__(self, sizes: Sequence[int], piece_bytes_max: int, queue_s_max: float) -> None:
+    def __init__(self, sizes: Sequence[int], chunk_bytes_max: int, queue_s_max: float) -> None:
         self._sizes = sizes
-        self._piece_bytes_max = piece_bytes_max
+        self._chunk_bytes_max = chunk_bytes_max
         self._queue_s_max = queue_s_max
-        self._asked: list[Piece] = []  # in the order of the files, without gaps
+        self._asked: list[RequestedChunk] = []  # in the order of the files, without gaps
         self._window_bytes = _WINDOW_BYTES_MIN
         self._quickest_s = math.inf
         self._has_retried = False
 
-    def ask(self, file: int, offset: int, now: float) -> Iterator[Piece]:
-        """Yields the pieces to request now. The first missing byte is at `offset` in `file`."""
+    def ask(self, file: int, offset: int, now: float) -> Iterator[RequestedChunk]:
+        """Yields the chunks to request now. The first missing byte is at `offset` in `file`."""
         if self._asked:
             file, offset = self._asked[-1].file, self._asked[-1].offset + self._asked[-1].length
-        window, size = self._window_bytes, max(_WINDOW_BYTES_MIN, self._window_bytes // _PIECES_MAX)
+        window, size = self._window_bytes, max(_WINDOW_BYTES_MIN, self._window_bytes // _CHUNKS_MAX)
         if self._quickest_s == math.inf:
-            window = size = min(_FIRST_BYTES, self._piece_bytes_max)
-        while file < len(self._sizes) and len(self._asked) < _PIECES_MAX:
-            length = min(self._sizes[file] - offset, size, self._piece_bytes_max)
+            window = size = min(_FIRST_BYTES, self._chunk_bytes_max)
+        while file < len(self._sizes) and len(self._asked) < _CHUNKS_MAX:
+            length = min(self._sizes[file] - offset, size, self._chunk_bytes_max)
             if length <= 0:
                 file, offset = file + 1, 0
                 continue
-            if self._asked and sum(piece.length for piece in self._asked) + length > window:
+            if self._asked and sum(chunk.length for chunk in self._asked) + length > window:
                 return
-            self._asked.append(Piece(file, offset, length, now))
+            self._asked.append(RequestedChunk(file, offset, length, now))
             yield self._asked[-1]
             offset += length
 
-    def arrived(self, file: int, offset: int, data: bytes, now: float) -> list[Piece]:
-        """Records a piece. Returns the pieces that can now be stored, in order."""
+    def arrived(self, file: int, offset: int, data: bytes, now: float) -> list[RequestedChunk]:
+        """Records a chunk. Returns the chunks that can now be stored, in order."""
         asked = self._asked
-        piece = next((each for each in asked if (each.file, each.offset) == (file, offset)), None)
-        if piece is None or piece.data:
+        chunk = next((each for each in asked if (each.file, each.offset) == (file, offset)), None)
+        if chunk is None or chunk.data:
             return []
-        piece.data = data
-        self._adjust_window(now - piece.asked_at, piece.length)
-        if len(data) != piece.length:  # it answers an earlier request, so later ones do not fit
-            del asked[asked.index(piece) + 1 :]
-            piece.length = len(data)
+        chunk.data = data
+        self._adjust_window(now - chunk.asked_at, chunk.length)
+        if len(data) != chunk.length:  # it answers an earlier request, so later ones do not fit
+            del asked[asked.index(chunk) + 1 :]
+            chunk.length = len(data)
         ready = []
         while asked and asked[0].data:
             ready.append(asked.pop(0))
@@ -94,5 +94,5 @@ class Pieces:
         if queue_s > self._queue_s_max:
             self._window_bytes = max(self._window_bytes - length // 2, _WINDOW_BYTES_MIN)
         elif queue_s < self._queue_s_max / 2:
-            largest = max(_PIECES_MAX * self._piece_bytes_max, _WINDOW_BYTES_MIN)
+            largest = max(_CHUNKS_MAX * self._chunk_bytes_max, _WINDOW_BYTES_MIN)
             self._window_bytes = min(self._window_bytes + length, largest)

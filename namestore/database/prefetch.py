@@ -40,14 +40,14 @@ _READ_AHEAD, _READ_AHEAD_ROWS_FIRST, _READ_AHEAD_ROWS_MAX = keys.EVENTS_PREFIX, 
 
 
 @dataclass(slots=True)
-class _Wanted:
+class _WantedKeys:
     """All that the function has asked for: keys, and the number of rows of each span."""
 
     keys: set[bytes] = field(default_factory=set)
     spans: dict[Span, int] = field(default_factory=dict)
 
 
-class Rows:
+class PrefetchedView:
     """A `StateView` without I/O, for one run of the function.
 
     Attributes:
@@ -56,7 +56,10 @@ class Rows:
     """
 
     def __init__(
-        self, fetched: Fetched, wanted: _Wanted, guess: Callable[[set[bytes]], dict[bytes, bytes]]
+        self,
+        fetched: Fetched,
+        wanted: _WantedKeys,
+        guess: Callable[[set[bytes]], dict[bytes, bytes]],
     ) -> None:
         self.head = fetched.head
         self.is_complete = True
@@ -100,7 +103,7 @@ class Rows:
             self._wanted.spans[span] = limit * _SPAN_GROWTH or _SPAN_ROWS_FIRST
 
 
-class Rounds:
+class Prefetcher:
     """Runs functions, and remembers the policies that they read. Thread-safe."""
 
     def __init__(self) -> None:
@@ -108,10 +111,10 @@ class Rounds:
 
     def run(
         self,
-        function: Callable[[Rows], T],
+        function: Callable[[PrefetchedView], T],
         last: Head,
         fetch: Fetch,
-        parts: Callable[[], Iterable[Callable[[Rows], object]]] = tuple,
+        parts: Callable[[], Iterable[Callable[[PrefetchedView], object]]] = tuple,
     ) -> T:
         """Returns the result of a function on the present state, or raises its error.
 
@@ -126,11 +129,11 @@ class Rounds:
         Raises:
             InvalidRequest: The function needs too many rounds.
         """
-        wanted = _Wanted()
+        wanted = _WantedKeys()
         with suppress(Exception):
-            function(Rows(Fetched(last, {}, {}), wanted, self._policies))
+            function(PrefetchedView(Fetched(last, {}, {}), wanted, self._policies))
         for number in range(1, _ROUNDS_MAX + 1):
-            rows = Rows(self._fetch(wanted, fetch), wanted, self._policies_and_counters)
+            rows = PrefetchedView(self._fetch(wanted, fetch), wanted, self._policies_and_counters)
             try:
                 result = function(rows)
             except Exception:
@@ -149,13 +152,13 @@ class Rounds:
             "applied; send fewer names at once"
         )
 
-    def from_memory(self, function: Callable[[Rows], T], last: Head) -> T | None:
+    def from_memory(self, function: Callable[[PrefetchedView], T], last: Head) -> T | None:
         """Runs a function on the remembered policies. Returns None if it reads anything else."""
-        wanted, remembered = _Wanted(), self._remembered
-        result = function(Rows(Fetched(last, {}, {}), wanted, self._policies))
+        wanted, remembered = _WantedKeys(), self._remembered
+        result = function(PrefetchedView(Fetched(last, {}, {}), wanted, self._policies))
         return result if not wanted.spans and wanted.keys <= remembered.keys() else None
 
-    def _fetch(self, wanted: _Wanted, fetch: Fetch) -> Fetched:
+    def _fetch(self, wanted: _WantedKeys, fetch: Fetch) -> Fetched:
         special = [key for key in wanted.keys if key.startswith((_REMEMBERED, _READ_AHEAD))]
         if last := max((key for key in special if key.startswith(_READ_AHEAD)), default=None):
             earlier = sum(span.prefix == _READ_AHEAD for span in wanted.spans)
