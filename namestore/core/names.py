@@ -1,4 +1,4 @@
-"""Names: `<namespace>:<label>`, their validation and their canonical form.
+"""Names: `<namespace>:<local part>`, their validation and their canonical form.
 
 The node that receives a call converts names to canonical form before they reach the log. The result
 depends on the Unicode tables of the node's Python version, which may differ between nodes. The
@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from namestore.errors import InvalidName
 
 # In UTF-8, in canonical form.
-LABEL_BYTES_MAX = 512
+LOCAL_PART_BYTES_MAX = 512
 
 NAMESPACE = re.compile(r"[a-z][a-z0-9-]{0,31}")
-_ASCII_NAME = re.compile(rf"{NAMESPACE.pattern}:[\x20-\x7e]{{1,{LABEL_BYTES_MAX}}}")
+_ASCII_NAME = re.compile(rf"{NAMESPACE.pattern}:[\x20-\x7e]{{1,{LOCAL_PART_BYTES_MAX}}}")
 # Many names, each followed by a newline, which no name contains. The pattern never backtracks.
 _ASCII_NAMES = re.compile(rf"(?>{_ASCII_NAME.pattern}\n)*+")
 # The Stream-Safe Text Format (UAX #15, 13). Python sorts a run of marks in quadratic time.
@@ -36,7 +36,7 @@ _REFUSED_CATEGORIES = {
     "Cn": "an unassigned code point",
 }
 # The metadata of the error, as a policy would give it.
-_TOO_MANY_BYTES = {"policy_reason": "TOO_LONG", "rule": "BYTES", "limit": str(LABEL_BYTES_MAX)}
+_TOO_MANY_BYTES = {"policy_reason": "TOO_LONG", "rule": "BYTES", "limit": str(LOCAL_PART_BYTES_MAX)}
 
 
 def is_plain_name(text: str) -> bool:
@@ -60,17 +60,17 @@ def normalized_name(text: str) -> str:
     """
     if is_plain_name(text):
         return text
-    namespace, colon, label = text.partition(":")
+    namespace, colon, local_part = text.partition(":")
     if not text:
         raise InvalidName("a name is empty; it should look like user:alice", field="name")
     if not colon:
         raise InvalidName(
-            f"{shown(text)} has no namespace; write <namespace>:<label>, such as user:alice",
+            f"{shown(text)} has no namespace; write <namespace>:<local part>, such as user:alice",
             field="name",
         )
     if problem := namespace_problem(namespace):
         raise InvalidName(problem, field="name")
-    return f"{namespace}:{canonical_label(label)}"
+    return f"{namespace}:{canonical_local_part(local_part)}"
 
 
 def is_name(text: str) -> bool:
@@ -92,27 +92,27 @@ def namespace_problem(text: str) -> str:
     )
 
 
-def canonical_label(text: str) -> str:
-    """Converts a label, the part after the namespace, to canonical form: NFC, with its case kept.
+def canonical_local_part(text: str) -> str:
+    """Converts the local part of a name to canonical form: NFC, with its case kept.
 
     Raises:
-        InvalidName: `text` is not a label. The message says what is wrong, and where.
+        InvalidName: `text` is not a local part. The message says what is wrong, and where.
     """
     _check_marks(text)
-    label = unicodedata.normalize("NFC", text)
-    if label != text:
-        _check_marks(label)  # NFC splits a few characters into two marks
-    if not label.isprintable():
-        _check_code_points(label)
-    size = len(label.encode())
-    if not 1 <= size <= LABEL_BYTES_MAX:
+    local_part = unicodedata.normalize("NFC", text)
+    if local_part != text:
+        _check_marks(local_part)  # NFC splits a few characters into two marks
+    if not local_part.isprintable():
+        _check_code_points(local_part)
+    size = len(local_part.encode())
+    if not 1 <= size <= LOCAL_PART_BYTES_MAX:
         raise InvalidName(
-            f"the label {shown(text)} has {size} bytes of UTF-8; "
-            f"1 to {LABEL_BYTES_MAX} are allowed",
+            f"the local part {shown(text)} has {size} bytes of UTF-8; "
+            f"1 to {LOCAL_PART_BYTES_MAX} are allowed",
             field="name",
             **(_TOO_MANY_BYTES if size else {"policy_reason": "EMPTY"}),
         )
-    return label
+    return local_part
 
 
 def _check_marks(text: str) -> None:
@@ -124,18 +124,18 @@ def _check_marks(text: str) -> None:
     )
     if _TOO_MANY_MARKS.search(bytes(map(unicodedata.combining, marked))):
         raise InvalidName(
-            f"the label has more than {_MARKS_MAX} combining marks in a row",
+            f"the local part has more than {_MARKS_MAX} combining marks in a row",
             field="name",
             policy_reason="FORBIDDEN_CHARACTER",
         )
 
 
-def _check_code_points(label: str) -> None:
-    for position, char in enumerate(label):
+def _check_code_points(local_part: str) -> None:
+    for position, char in enumerate(local_part):
         finding = _REFUSED_CATEGORIES.get(unicodedata.category(char))
         if finding:
             raise InvalidName(
-                f"the label contains {finding}, U+{ord(char):04X}, at position {position + 1}",
+                f"the local part contains {finding}, U+{ord(char):04X}, at position {position + 1}",
                 field="name",
                 policy_reason="FORBIDDEN_CHARACTER",
                 character=char.encode(errors="ignore").decode(),  # a surrogate cannot be sent

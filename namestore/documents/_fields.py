@@ -79,18 +79,20 @@ class NameField:
         if self._slug and self._slug.length_max < SLUG_CHARS_MIN:
             raise ConfigError(f"the length_max of a slug must be at least {SLUG_CHARS_MIN}")
 
-    def label_in(self, values: Document) -> str | None:
+    def local_part_in(self, values: Document) -> str | None:
         """Returns the field's value. Only text that is not empty is a name."""
         value = values.get(self.path)
         return value if isinstance(value, str) and value else None
 
     def name_in(self, values: Document) -> str | None:
         """Returns the name as the registry has it."""
-        label, scope = self.label_in(values), self._scope_in(values)
-        return None if label is None or scope is None else f"{self.namespace}:{scope}{label}"
+        local_part, scope = self.local_part_in(values), self._scope_in(values)
+        return (
+            None if local_part is None or scope is None else f"{self.namespace}:{scope}{local_part}"
+        )
 
     def prefix_in(self, values: Document) -> str:
-        """Returns what precedes the label in a name. Raises `InvalidRequest` for a bad scope."""
+        """Returns what precedes the local part. Raises `InvalidRequest` for a bad scope."""
         if (scope := self._scope_in(values)) is None:
             raise InvalidRequest(
                 f"{self.scope} must be a str, a whole number, an ObjectId, a UUID or None",
@@ -98,27 +100,27 @@ class NameField:
             )
         return f"{self.namespace}:{scope}"
 
-    def label_of(self, name: str) -> str:
+    def local_part_of(self, name: str) -> str:
         """The inverse of `name_in`."""
         return name.partition("/" if self.scope else ":")[2]
 
     def candidates(self, values: Document, *, generates: bool) -> list[str]:
         """Returns the names to try, best first. Empty: the field has no name."""
-        label = self.label_in(values)
-        if label is None and not generates:
+        local_part = self.local_part_in(values)
+        if local_part is None and not generates:
             return []
-        labels = [label or ""]
-        if self._slug and (generates or re.fullmatch("[0-9a-f]{40}", labels[0])):
+        local_parts = [local_part or ""]
+        if self._slug and (generates or re.fullmatch("[0-9a-f]{40}", local_parts[0])):
             title, length = self._title_in(values), self._slug.length_max
-            labels = slug_candidates(
-                label,
+            local_parts = slug_candidates(
+                local_part,
                 title=title,
                 seed=os.urandom(16),
                 short=True,
                 length_max=length,
                 make_slug=self._slug.slugify,
             )
-        return [self.prefix_in(values) + each for each in labels]
+        return [self.prefix_in(values) + each for each in local_parts]
 
     def check(self, values: Document) -> None:
         """Raises `InvalidRequest` if the field has a value that cannot become a name."""

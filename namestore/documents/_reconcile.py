@@ -115,4 +115,4 @@ def _rows_in(
     if name := field.name_in(document.values):
         yield name.partition(":")[2], document.owner, database, place
     elif isinstance(listed := document.values[field.path], list):  # these must not be released
-        yield from ((str(label), document.owner, None, place) for label in listed)
+        yield from ((str(local_part), document.owner, None, place) for local_part in listed)

@@ -23,7 +23,7 @@ SEAL = "namestore_seal"
 # {"symbol": ""}, with a value of BSON's type symbol. PyMongo reads that type, but cannot write it.
 SEAL_VALUE = RawBSONDocument(b"\x12\0\0\0\x0esymbol\0\x01\0\0\0\0\0")
 
-_LABEL = "namestore: only UniqueNames may write "
+_COMMENT_START = "namestore: only UniqueNames may write "
 _NAMED_MAX = 100
 
 
@@ -55,7 +55,7 @@ async def set_rules(
         present: The options of the collection.
     """
     before = _clauses_of(present.get("validator", {}))
-    theirs = [each for each in before if not str(each.get("$comment")).startswith(_LABEL)]
+    theirs = [each for each in before if not str(each.get("$comment")).startswith(_COMMENT_START)]
     if scopes is None:
         if len(theirs) < len(before):
             await _install(collection, theirs)
@@ -86,8 +86,8 @@ async def set_rules(
             raise skipped_error({str(each["_id"]): error for each in left})
     if is_enforced and all(each in before for each in rules):
         return
-    labels = [each["$comment"] for each in rules]
-    kept = [each for each in before if each.get("$comment") not in labels]
+    comments = [each["$comment"] for each in rules]
+    kept = [each for each in before if each.get("$comment") not in comments]
     await _install(collection, kept + rules, validationLevel="strict", validationAction="error")
     await resolved(collection.update_many(writable, copying))  # what others have changed meanwhile
 
@@ -115,7 +115,7 @@ def _rules_for(scopes: Mapping[str, str | None]) -> list[Document]:
         return {"$eq": [{"$toHashedIndexKey": {"$ifNull": [each, None]}} for each in both]}
 
     def rule(path: str, *more: Document) -> Document:
-        return {"$comment": _LABEL + path, "$expr": {"$and": [is_copied(path), *more]}}
+        return {"$comment": _COMMENT_START + path, "$expr": {"$and": [is_copied(path), *more]}}
 
     is_sealed = {"$eq": [{"$type": f"${COPY}.{SEAL}.symbol"}, "symbol"]}
     # A clone that MongoDB itself makes, as with $merge, keeps the seal, but has another _id.

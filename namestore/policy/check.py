@@ -35,9 +35,9 @@ class Finding(NamedTuple):
 
     Attributes:
         conflict: The kind of conflict.
-        name: The label, as it was read.
-        other: The earlier label that it equals or looks like, the reserved word that it matches, or
-            its new canonical form. Empty for an invalid label.
+        name: The local part, as it was read.
+        other: The earlier local part that it equals or looks like, the reserved word that it
+            matches, or its new canonical form. Empty for an invalid local part.
         message: A sentence for users.
     """
 
@@ -47,29 +47,30 @@ class Finding(NamedTuple):
     message: str
 
 
-def check(policy: Policy, labels: Iterable[str]) -> Iterator[Finding]:
-    """Finds labels that a policy would refuse, merge with others, or treat as look-alikes.
+def check(policy: Policy, local_parts: Iterable[str]) -> Iterator[Finding]:
+    """Finds local parts that a policy would refuse, merge with others, or treat as look-alikes.
 
-    Equal labels count as one name. If names exclude each other, the first one stays, and a finding
-    refers each later one to it. Each name has at most one finding, for the first kind of conflict
-    that applies.
+    Equal local parts count as one name. If names exclude each other, the first one stays, and a
+    finding refers each later one to it. Each name has at most one finding, for the first kind of
+    conflict that applies.
 
     Args:
         policy: The policy to check.
-        labels: The labels as their owners write them, without the namespace.
+        local_parts: The local parts as their owners write them, without the namespace.
 
     Raises:
-        InvalidRequest: `labels` is one string or, at the first iteration, the policy is invalid.
+        InvalidRequest: `local_parts` is one string or, at the first iteration, the policy is
+            invalid.
     """
-    if isinstance(labels, str):
-        raise InvalidRequest("labels is one str; give a list", field="labels")
-    return _check(policy, labels)
+    if isinstance(local_parts, str):
+        raise InvalidRequest("local parts is one str; give a list", field="local_parts")
+    return _check(policy, local_parts)
 
 
-def _check(policy: Policy, labels: Iterable[str]) -> Iterator[Finding]:
+def _check(policy: Policy, local_parts: Iterable[str]) -> Iterator[Finding]:
     judge = Judge(policy)
     first_by_key: dict[str, str] = {}
-    for name in labels:
+    for name in local_parts:
         judged = judge.judge(name)
         if isinstance(judged, PolicyRefusal):
             yield _refused(name, judged)

@@ -1,4 +1,4 @@
-"""Visual similarity of labels: skeletons, scripts and invisible marks (UTS #39).
+"""Visual similarity of local parts: skeletons, scripts and invisible marks (UTS #39).
 
 This module uses the packaged Unicode data. It reads each file once, at its first use, and verifies
 the checksum, because nodes with different tables would disagree about look-alikes. Python's own
@@ -24,7 +24,7 @@ from hashlib import sha256
 from importlib import resources
 from typing import NamedTuple
 
-from namestore.core.names import LABEL_BYTES_MAX
+from namestore.core.names import LOCAL_PART_BYTES_MAX
 from namestore.errors import InvariantViolation
 
 # Checksums of the decompressed tables: those of Unicode 16.0.0, and namestore's own pairs.
@@ -35,8 +35,9 @@ SHA256 = {
     "properties.txt": "0e61367ece187302c77cee7bfad7c0df409cf23a587f649c0af2cd81a6ab26a5",
 }
 
-# A label may be longer than its canonical form, for example in full-width or decomposed letters.
-ORIGINAL_BYTES_MAX = 3 * LABEL_BYTES_MAX
+# A local part may be longer than its canonical form, for example in full-width or decomposed
+# letters.
+ORIGINAL_BYTES_MAX = 3 * LOCAL_PART_BYTES_MAX
 
 # Maximum growth from a text to its skeleton: the longest prototypes replace 3 bytes by 33. Stored
 # skeletons rely on this bound.
@@ -320,9 +321,9 @@ class _Scripts(NamedTuple):
 def mixes_scripts(text: str) -> bool:
     """Whether the text mixes scripts that do not belong together.
 
-    UTS #39, section 5, "highly restrictive": a label uses a single script, or combines Latin with
-    the scripts of Chinese, Japanese or Korean. Digits and other characters of no particular script
-    fit all of them.
+    UTS #39, section 5, "highly restrictive": a local part uses a single script, or combines Latin
+    with the scripts of Chinese, Japanese or Korean. Digits and other characters of no particular
+    script fit all of them.
     """
     if text.isascii():
         return False

@@ -1,7 +1,7 @@
-"""Canonical forms of labels for the profiles `exact`, `slug`, `username` and `email`.
+"""Canonical forms of local parts for the profiles `exact`, `slug`, `username` and `email`.
 
-Every canonical form is a fixed point: canonicalizing it again does not change it. Labels for which
-a library does not guarantee this are refused. A refusal is an `InvalidName` with a reason for
+Every canonical form is a fixed point: canonicalizing it again does not change it. Local parts for
+which a library does not guarantee this are refused. A refusal is an `InvalidName` with a reason for
 programs in its metadata, and a message of one sentence for users. Other modules check lengths,
 reserved words and look-alikes.
 """
@@ -17,7 +17,7 @@ import idna
 import precis_i18n
 from precis_i18n.profile import Profile as PrecisProfile
 
-from namestore.core.names import canonical_label, shown, visible
+from namestore.core.names import canonical_local_part, shown, visible
 from namestore.core.policy import EVERY_DOMAIN, Policy, PolicyReason, Profile
 from namestore.errors import InvalidName, InvalidRequest
 from namestore.policy.confusables import (
@@ -29,7 +29,7 @@ from namestore.policy.confusables import (
     script_name,
 )
 
-LOCAL_BYTES_MAX = 64  # RFC 5321, 4.5.3.1.1
+MAILBOX_BYTES_MAX = 64  # RFC 5321, 4.5.3.1.1
 ADDRESS_BYTES_MAX = 254  # RFC 5321, 4.5.3.1.3: a path has at most 256, including < and >
 
 _PRINTABLE_ASCII = re.compile(r"[\x20-\x7e]+")
@@ -54,8 +54,8 @@ _PRECIS_RULES = {
 
 # RFC 5322, 3.2.3: atext.
 _LOCAL_CHARS = r"A-Za-z0-9!#$%&'*+/=?^_`{|}~\-"
-_LOCAL_STRANGER = re.compile(rf"[^{_LOCAL_CHARS}.\x80-\U0010ffff]")
-_LOCAL_RULE = "write the address as local@domain, without spaces, quotes or comments"
+_MAILBOX_STRANGER = re.compile(rf"[^{_LOCAL_CHARS}.\x80-\U0010ffff]")
+_ADDRESS_RULE = "write the address as local@domain, without spaces, quotes or comments"
 
 _DOMAIN_LABEL = r"(?!xn--)[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _TOP_LABEL = r"(?!xn--)[a-z][a-z0-9-]{0,61}[a-z0-9]"
@@ -65,64 +65,70 @@ EmailForm = Callable[[str], str]
 
 
 def invalid(reason: PolicyReason, message: str, **details: str | int) -> InvalidName:
-    """Returns the exception for a label. Its metadata has `policy_reason` and `PolicyDetails`."""
+    """Returns the error for a local part. Its metadata has `policy_reason` and `PolicyDetails`."""
     texts = {key: str(each) for key, each in details.items() if each}
     return InvalidName(message, field="name", policy_reason=reason.value, **texts)
 
 
 def bad_form(rule: str, message: str, character: str = "") -> InvalidName:
-    """Returns the exception for a label that breaks one of the rules in docs/errors.md."""
+    """Returns the exception for a local part that breaks one of the rules in docs/errors.md."""
     return invalid(PolicyReason.BAD_FORM, message, rule=rule, character=character)
 
 
 # -- exact and slug ------------------------------------------------------------------------------
 
 
-def canonical_exact(label: str) -> str:
+def canonical_exact(local_part: str) -> str:
     """Returns NFC. Keeps case, and refuses control, unassigned and surrogate code points.
 
     Raises:
-        InvalidName: The label is invalid in every namespace.
+        InvalidName: The local part is invalid in every namespace.
     """
-    return label if _PRINTABLE_ASCII.fullmatch(label) else canonical_label(label)
+    return (
+        local_part if _PRINTABLE_ASCII.fullmatch(local_part) else canonical_local_part(local_part)
+    )
 
 
-def canonical_slug(label: str) -> str:
+def canonical_slug(local_part: str) -> str:
     """Returns lower-case ASCII letters, digits and single hyphens, with no hyphen at the ends.
 
     Only the case is changed. Other characters are refused, because the author must decide how to
     replace an accent or a space.
 
     Raises:
-        InvalidName: The label is not a slug. The message says where.
+        InvalidName: The local part is not a slug. The message says where.
     """
-    if _SLUG.fullmatch(label):
-        return label.lower()
-    if stranger := _SLUG_STRANGER.search(label):
-        raise invalid_character(label, stranger.start(), _SLUG_RULE, allowed="a-z0-9-")
-    if "--" in label:
-        finding = f"two hyphens in a row at position {label.index('--') + 1}"
+    if _SLUG.fullmatch(local_part):
+        return local_part.lower()
+    if stranger := _SLUG_STRANGER.search(local_part):
+        raise invalid_character(local_part, stranger.start(), _SLUG_RULE, allowed="a-z0-9-")
+    if "--" in local_part:
+        finding = f"two hyphens in a row at position {local_part.index('--') + 1}"
     else:
-        finding = f"a hyphen {'first' if label.startswith('-') else 'last'}"
-    raise bad_form("HYPHENS", f"{shown(label)} has {finding}; {_SLUG_RULE} between them")
+        finding = f"a hyphen {'first' if local_part.startswith('-') else 'last'}"
+    raise bad_form("HYPHENS", f"{shown(local_part)} has {finding}; {_SLUG_RULE} between them")
 
 
-def canonical_free_slug(label: str) -> str:
+def canonical_free_slug(local_part: str) -> str:
     """Returns lower case in NFC, for a policy whose `characters` replace those of the profile.
 
     Unlike a username, a slug can mix scripts and directions, as titles do. It needs a letter or a
     digit, so that it cannot be `.` or `..`, which have a meaning in a URL.
 
     Raises:
-        InvalidName: The label is not a slug.
+        InvalidName: The local part is not a slug.
     """
-    canonical = _lower(canonical_exact(label))
+    canonical = _lower(canonical_exact(local_part))
     if not canonical.isascii():
         if _lower(canonical_exact(canonical)) != canonical:
-            raise invalid(PolicyReason.NOT_STABLE, f"{shown(label)} has no stable lower-case form")
+            raise invalid(
+                PolicyReason.NOT_STABLE, f"{shown(local_part)} has no stable lower-case form"
+            )
         _check_marks(canonical)
     if not any(map(str.isalnum, canonical)):
-        raise bad_form("NEEDS_LETTER_OR_DIGIT", f"{shown(label)} must contain a letter or a digit")
+        raise bad_form(
+            "NEEDS_LETTER_OR_DIGIT", f"{shown(local_part)} must contain a letter or a digit"
+        )
     return canonical
 
 
@@ -133,7 +139,7 @@ def _lower(text: str) -> str:
 
 
 def fold_prefix(profile: Profile, text: str) -> str:
-    """Maps the start of a label as the profile maps whole labels. It refuses nothing."""
+    """Maps the start of a local part as the profile maps whole local parts. It refuses nothing."""
     if profile is Profile.EXACT:
         return text
     if profile is not Profile.SLUG:
@@ -144,7 +150,7 @@ def fold_prefix(profile: Profile, text: str) -> str:
 # -- username ------------------------------------------------------------------------------------
 
 
-def canonical_username(label: str) -> str:
+def canonical_username(local_part: str) -> str:
     """Applies PRECIS UsernameCaseMapped (RFC 8265, 3.3), and refuses what readers cannot see.
 
     A username uses one script and the digits of one decimal system, and has no invisible marks (UTS
@@ -153,11 +159,11 @@ def canonical_username(label: str) -> str:
     are replaced by their allowed equivalents.
 
     Raises:
-        InvalidName: The label is not a username. The message says what is wrong and where.
+        InvalidName: The local part is not a username. The message says what is wrong and where.
     """
-    if _USERNAME_ASCII.fullmatch(label):
-        return label.lower()
-    canonical = _enforce(plain_letters(label))
+    if _USERNAME_ASCII.fullmatch(local_part):
+        return local_part.lower()
+    canonical = _enforce(plain_letters(local_part))
     if mixes_scripts(canonical):
         raise _mixture(canonical)
     if mixes_numbers(canonical):
@@ -203,24 +209,24 @@ def plain_letters(text: str) -> str:
 
 
 # RFC 5892, A.7 to A.9: the rules for the katakana middle dot and the Arabic digits examine the
-# whole label, and so give the same result wherever the character is.
-_WHOLE_LABEL_RULES = re.compile("[\u30fb\u0660-\u0669\u06f0-\u06f9]")
+# whole local part, and so give the same result wherever the character is.
+_WHOLE_LOCAL_PART_RULES = re.compile("[\u30fb\u0660-\u0669\u06f0-\u06f9]")
 
 
 @lru_cache(maxsize=4096)
-def _enforce(label: str) -> str:
-    """Like `enforce` of the PRECIS profile, which takes quadratic time for some labels."""
+def _enforce(local_part: str) -> str:
+    """Like `enforce` of the PRECIS profile, which takes quadratic time for some local parts."""
     precis = _precis()
     try:
         # The rules are applied twice, and text that changes again is refused.
-        canonical: str = precis.idempotence_check(precis.apply_five_rules(label))
+        canonical: str = precis.idempotence_check(precis.apply_five_rules(local_part))
     except UnicodeEncodeError as error:
         if error.reason.endswith("/bidi_rule"):
             _check_characters(error.object)  # a space, for example, also breaks that rule
             raise _misdirected(error.object) from error
         raise _translated(error, error.object) from error
     if not canonical:
-        raise invalid(PolicyReason.EMPTY, "the label is empty; write at least one character")
+        raise invalid(PolicyReason.EMPTY, "the local part is empty; write at least one character")
     _check_characters(canonical)
     return canonical
 
@@ -228,7 +234,7 @@ def _enforce(label: str) -> str:
 def _check_characters(canonical: str) -> None:
     """Checks the IdentifierClass of RFC 8264."""
     checked = canonical
-    for char in set(_WHOLE_LABEL_RULES.findall(canonical)):
+    for char in set(_WHOLE_LOCAL_PART_RULES.findall(canonical)):
         # Check only the first. To the rules for its neighbours, a 0 is as good as any other.
         before, _, after = checked.partition(char)
         checked = before + char + after.replace(char, "0")
@@ -317,16 +323,18 @@ def email_form(policy: Policy) -> EmailForm:
 
     - The domain is in lower case and in its readable form (IDNA 2008 after UTS #46,
       non-transitional: `xn--bcher-kva.example` becomes `bücher.example`).
-    - The local part is in lower case. RFC 5321 leaves its case to the receiving host, but no major
-      provider distinguishes `Ann@` from `ann@`, and sites that do give one person two accounts.
-    - A local part that is not ASCII (RFC 6531) must be a valid username.
-    - Quoted local parts, comments, address literals and domains of a single label are refused. They
+    - The mailbox, before the @, is in lower case. RFC 5321 leaves its case to the receiving host,
+      but no major provider distinguishes `Ann@` from `ann@`, and sites that do give one person two
+      accounts.
+    - A mailbox that is not ASCII (RFC 6531) must be a valid username.
+    - Quoted mailboxes, comments, address literals and domains of a single label are refused. They
       do not occur in sign-ups, and each is another way to write the same address.
     - So is `=?`, which begins an encoded word (RFC 2047). Mail libraries decode
       `=?x?q?ann?=@example.org` to `ann@example.org`.
 
     Returns:
-        A function of a label. It raises `InvalidName` if the label is not an email address.
+        A function of a local part. It raises `InvalidName` if the local part is not an email
+        address.
 
     Raises:
         InvalidRequest: The policy contains an invalid domain.
@@ -346,32 +354,32 @@ def email_form(policy: Policy) -> EmailForm:
             field=where,
         )
 
-    def canonical_email(label: str) -> str:
-        local, at, domain = label.rpartition("@")
+    def canonical_email(local_part: str) -> str:
+        mailbox, at, domain = local_part.rpartition("@")
         if not at:
-            raise bad_form("EMAIL_ADDRESS", f"{shown(label)} has no @; {_LOCAL_RULE}")
+            raise bad_form("EMAIL_ADDRESS", f"{shown(local_part)} has no @; {_ADDRESS_RULE}")
         domain = canonical_domain(domain)
         domain = aliases.get(domain, domain)
-        local = _canonical_local(local)
-        _check_not_encoded(local)
+        mailbox = _canonical_mailbox(mailbox)
+        _check_not_encoded(mailbox)
         free = bool(any_dots & {domain, EVERY_DOMAIN})
         if not free:
-            _check_dots(local)
+            _check_dots(mailbox)
         if tagging & {domain, EVERY_DOMAIN}:
-            local = local.partition("+")[0]
+            mailbox = mailbox.partition("+")[0]
         if dotless & {domain, EVERY_DOMAIN}:
-            local = local.replace(".", "")
-            _check_not_encoded(local)  # the canonical form must be valid, too
-        canonical = f"{local}@{domain}"
-        if not local:
-            raise bad_form("EMAIL_ADDRESS", f"{shown(label)} has only a tag before the @")
+            mailbox = mailbox.replace(".", "")
+            _check_not_encoded(mailbox)  # the canonical form must be valid, too
+        canonical = f"{mailbox}@{domain}"
+        if not mailbox:
+            raise bad_form("EMAIL_ADDRESS", f"{shown(local_part)} has only a tag before the @")
         if not free:
-            _check_dots(local)  # without its tag, the local part may end with a dot
+            _check_dots(mailbox)  # without its tag, the mailbox may end with a dot
         if len(canonical.encode()) > ADDRESS_BYTES_MAX:
             raise invalid(
                 PolicyReason.TOO_LONG,
-                f"{shown(label)} has more than {ADDRESS_BYTES_MAX} bytes, which is the maximum "
-                "for an address",
+                f"{shown(local_part)} has more than {ADDRESS_BYTES_MAX} bytes, which is the "
+                "maximum for an address",
                 rule="BYTES",
                 limit=ADDRESS_BYTES_MAX,
             )
@@ -410,36 +418,36 @@ def canonical_domain(domain: str) -> str:
     return readable
 
 
-def _canonical_local(local: str) -> str:
-    if not local:
-        raise bad_form("EMAIL_ADDRESS", f"there is nothing before the @; {_LOCAL_RULE}")
-    if stranger := _LOCAL_STRANGER.search(local):
-        raise invalid_character(local, stranger.start(), _LOCAL_RULE)
-    canonical = canonical_username(local) if not local.isascii() else local.lower()
+def _canonical_mailbox(mailbox: str) -> str:
+    if not mailbox:
+        raise bad_form("EMAIL_ADDRESS", f"there is nothing before the @; {_ADDRESS_RULE}")
+    if stranger := _MAILBOX_STRANGER.search(mailbox):
+        raise invalid_character(mailbox, stranger.start(), _ADDRESS_RULE)
+    canonical = canonical_username(mailbox) if not mailbox.isascii() else mailbox.lower()
     # Check again, because canonicalization may map a full-width character to an @ or a quote.
-    if stranger := _LOCAL_STRANGER.search(canonical):
-        raise invalid_character(canonical, stranger.start(), _LOCAL_RULE)
-    if len(canonical.encode()) > LOCAL_BYTES_MAX:
+    if stranger := _MAILBOX_STRANGER.search(canonical):
+        raise invalid_character(canonical, stranger.start(), _ADDRESS_RULE)
+    if len(canonical.encode()) > MAILBOX_BYTES_MAX:
         raise invalid(
             PolicyReason.TOO_LONG,
-            f"{shown(local)} has more than {LOCAL_BYTES_MAX} bytes, which is the maximum before "
-            "the @",
+            f"{shown(mailbox)} has more than {MAILBOX_BYTES_MAX} bytes, which is the maximum "
+            "before the @",
             rule="EMAIL_LOCAL_BYTES",
-            limit=LOCAL_BYTES_MAX,
+            limit=MAILBOX_BYTES_MAX,
         )
     return canonical
 
 
-def _check_not_encoded(local: str) -> None:
-    if "=?" in local:
+def _check_not_encoded(mailbox: str) -> None:
+    if "=?" in mailbox:
         rule = "=? begins an encoded word; write the address as plain text"
-        raise invalid_character(local, local.index("=?") + 1, rule)
+        raise invalid_character(mailbox, mailbox.index("=?") + 1, rule)
 
 
-def _check_dots(local: str) -> None:
-    if not all(local.split(".")):
+def _check_dots(mailbox: str) -> None:
+    if not all(mailbox.split(".")):
         finding = "has a leading, trailing or repeated dot before the @"
-        raise bad_form("EMAIL_DOTS", f"{shown(local)} {finding}")
+        raise bad_form("EMAIL_DOTS", f"{shown(mailbox)} {finding}")
 
 
 def _domains(field: str, domains: Iterable[str]) -> set[str]:

@@ -57,12 +57,12 @@ def reconcile(
     Args:
         names: The client.
         namespace: Such as "user".
-        rows: The label and the owner of each row, such as ("alice", "account-17"). If the owner is
-            None, any owner matches, and `fix` registers the name for the empty owner. A third
-            value is the row's database; it is not needed if `databases` has only one. None there
-            means that the row may be of another database, and only keeps its name from being taken
-            away. Without `as_of`, pass a function that queries the primary database; it may be
-            called twice. Of the rows that share a name, the first one becomes its holder.
+        rows: The local part and the owner of each row, such as ("alice", "account-17"). If the
+            owner is None, any owner matches, and `fix` registers the name for the empty owner. A
+            third value is the row's database; it is not needed if `databases` has only one. None
+            there means that the row may be of another database, and only keeps its name from being
+            taken away. Without `as_of`, pass a function that queries the primary database; it may
+            be called twice. Of the rows that share a name, the first one becomes its holder.
         as_of: A time, with its zone, before the rows were read. Names that changed since are
             skipped.
         fix: Register the missing names, also those that reconciling has released, and correct

@@ -124,7 +124,9 @@ class Scratch:
         insert = f"INSERT INTO {table if source.is_sorted else 'unsorted'} VALUES (?, ?, ?, ?)"
 
         def add(page: Iterable[tuple[str, str | None, str | None, str]]) -> None:
-            rows = [(prefix + label, owner, db, place) for label, owner, db, place in page]
+            rows = [
+                (prefix + local_part, owner, db, place) for local_part, owner, db, place in page
+            ]
             try:
                 self._db.executemany(insert, rows)
             except UnicodeEncodeError as error:

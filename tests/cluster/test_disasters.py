@@ -65,10 +65,12 @@ class Application:
             if self._stops.wait(0.02):
                 return
             newest = self.rows[-10:]
-            label = newest[number // 2 % len(newest)][0] if newest and number % 2 else f"u{number}"
+            local_part = (
+                newest[number // 2 % len(newest)][0] if newest and number % 2 else f"u{number}"
+            )
             try:
-                if self._names.register(f"user:{label}", f"id-{number}"):
-                    self.rows.append((label, f"id-{number}"))
+                if self._names.register(f"user:{local_part}", f"id-{number}"):
+                    self.rows.append((local_part, f"id-{number}"))
             except errors.ClusterClosed:
                 self.closed += 1
             except (errors.Unavailable, errors.OutcomeUnknown):
@@ -186,8 +188,8 @@ def test_no_name_gets_two_rows_if_the_guide_is_followed(tmp_path: Path, disaster
             assert isinstance(following.exception(SERVE_SECONDS), errors.RevisionCompacted)
             assert len(names.cluster.members(timeout=SERVE_SECONDS)) == 3
             held = {each.name: each.owner for each in names.list(timeout=SERVE_SECONDS)}
-    assert max(Counter(label for label, _ in application.rows).values()) == 1
-    assert all(held[f"user:{label}"] == owner for label, owner in application.rows)
+    assert max(Counter(local_part for local_part, _ in application.rows).values()) == 1
+    assert all(held[f"user:{local_part}"] == owner for local_part, owner in application.rows)
 
 
 def _server(cluster: LocalCluster, node_id: str, *options: str) -> NodeProcess:

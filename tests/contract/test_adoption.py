@@ -31,7 +31,7 @@ OLD = (
     "\u200b",
     "Alice",
 )
-ROWS = [(f"user:{label}", f"owner-{number}") for number, label in enumerate(OLD)]
+ROWS = [(f"user:{local_part}", f"owner-{number}") for number, local_part in enumerate(OLD)]
 SHARED = [("user:Bob", "first"), ("user:bob", "second"), ("user:BOB", "third")]
 
 

@@ -54,23 +54,23 @@ def test_any_number_of_names_can_be_checked(store: ObservedStore) -> None:
     assert store.names.check_many([]) == []
 
 
-@pytest.mark.parametrize("label", ("paypal", "ten-chars_", "ab"))
-def test_suggestions_are_granted(store: ObservedStore, label: str) -> None:
+@pytest.mark.parametrize("local_part", ("paypal", "ten-chars_", "ab"))
+def test_suggestions_are_granted(store: ObservedStore, local_part: str) -> None:
     """This also holds for a name near the maximum length, and for one whose numbers are taken."""
     for _ in range(4):
-        suggested = store.names.suggest(f"user:{label}")
+        suggested = store.names.suggest(f"user:{local_part}")
         assert len(set(suggested)) == 3
         assert all(store.names.register_many(suggested))
 
 
 @pytest.mark.parametrize(
-    "label", ("admin", "Adrnin", "me", "acme-support", "twelve-chars", "bob\u2665")
+    "local_part", ("admin", "Adrnin", "me", "acme-support", "twelve-chars", "bob\u2665")
 )
 def test_there_are_no_suggestions_for_reserved_words_or_without_room(
-    store: ObservedStore, label: str
+    store: ObservedStore, local_part: str
 ) -> None:
-    assert store.names.suggest(f"user:{label}") == []
-    assert run_cli(store, "suggest", f"user:{label}").exit_code == 1
+    assert store.names.suggest(f"user:{local_part}") == []
+    assert run_cli(store, "suggest", f"user:{local_part}").exit_code == 1
 
 
 def test_there_are_no_suggestions_for_an_email_address(store: ObservedStore) -> None:
@@ -78,13 +78,15 @@ def test_there_are_no_suggestions_for_an_email_address(store: ObservedStore) -> 
     assert store.names.suggest("post:ann@example.org/home", 1) == ["post:ann@example.org/home2"]
 
 
-@pytest.mark.parametrize(("label", "digit"), (("ann1990", "2"), ("علی۱۳۷۱", "۲"), ("राम१", "२")))
+@pytest.mark.parametrize(
+    ("local_part", "digit"), (("ann1990", "2"), ("علی۱۳۷۱", "۲"), ("राम१", "२"))
+)
 def test_suggestions_keep_the_name_and_use_its_digits(
-    store: ObservedStore, label: str, digit: str
+    store: ObservedStore, local_part: str, digit: str
 ) -> None:
-    suggested = store.names.suggest(f"user:{label}", 100)
-    assert (len(suggested), suggested[0]) == (100, f"user:{label}{digit}")
-    assert all(name.startswith(f"user:{label}") for name in suggested)
+    suggested = store.names.suggest(f"user:{local_part}", 100)
+    assert (len(suggested), suggested[0]) == (100, f"user:{local_part}{digit}")
+    assert all(name.startswith(f"user:{local_part}") for name in suggested)
 
 
 def test_commands_escape_only_what_is_invisible(store: ObservedStore) -> None:

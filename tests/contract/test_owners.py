@@ -56,7 +56,7 @@ def test_the_names_of_an_owner_are_listed_in_order_with_and_without_an_index(
     names.update("user:gift", "cem", new_owner="ann")
     names.update("a:z", "ann", new_owner="cem")
     names.claims.claim("c", "eu", "ann", names=["user:row"])
-    users = [f"user:{label}" for label in ("alice", "before", "gift", "newer", "row")]
+    users = [f"user:{local_part}" for local_part in ("alice", "before", "gift", "newer", "row")]
     assert owned(names, "ann") == ["a:x", "user-b:x", *users, "usera:x"]
     assert owned(names, "ann", "user:") == users
     assert owned(names, "ann", "user:AL") == ["user:alice"]

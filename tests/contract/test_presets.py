@@ -144,7 +144,7 @@ def test_the_username_preset_refuses_imitations(names: NameStore, first: str, se
 
 
 @pytest.mark.parametrize(
-    ("option", "preset", "labels"),
+    ("option", "preset", "local_parts"),
     (
         ("require_letter", "username", ("12345", "23456", "34567")),
         ("safe_start", "username", ("-rf", "-rv", "-rx")),
@@ -153,10 +153,10 @@ def test_the_username_preset_refuses_imitations(names: NameStore, first: str, se
     ),
 )
 def test_an_option_concerns_only_new_names_without_an_override(
-    names: NameStore, option: str, preset: str, labels: tuple[str, ...]
+    names: NameStore, option: str, preset: str, local_parts: tuple[str, ...]
 ) -> None:
     space = f"{preset}-{option.replace('_', '-')}"
-    old, new, exception = (f"{space}:{label}" for label in labels)
+    old, new, exception = (f"{space}:{local_part}" for local_part in local_parts)
     put(names, space, preset=preset, length_max=20, **{option: False})
     assert names.register(old, "ann")
     version = names.get_namespace(space).policy_version
@@ -169,8 +169,8 @@ def test_an_option_concerns_only_new_names_without_an_override(
 def test_characters_restrict_the_canonical_form(names: NameStore) -> None:
     put(names, "handle", preset="username", characters="a-z0-9_")
     assert names.register("handle:Alice_1", "ann")
-    for label in ("al-ice", "zoé"):
-        result = names.register(f"handle:{label}", "bob")
+    for local_part in ("al-ice", "zoé"):
+        result = names.register(f"handle:{local_part}", "bob")
         assert not result
         assert "use only a-z, 0-9 and '_'" in result.message
 
@@ -227,8 +227,8 @@ def test_scoped_names_conflict_only_within_their_scope(names: NameStore) -> None
         "ann/new": Refusal.RESERVED_WORD,
         **dict.fromkeys(("hello", "/hello", "ann/", "ann/a/b"), Refusal.INVALID_BY_POLICY),
     }
-    for label, refusal in refusals.items():
-        assert names.register(f"post:{label}", "ann").refusal is refusal, label
+    for local_part, refusal in refusals.items():
+        assert names.register(f"post:{local_part}", "ann").refusal is refusal, local_part
     assert [record.name for record in names.list("post:Ann/HE")] == ["post:Ann/he11o"]
     assert names.register_slug("post:cy/", owner="cy", slug="Hi")
     names.release("post:ann/HELLO", "ann")

@@ -34,9 +34,11 @@ def names(server: ServedNode) -> Iterator[NameStore]:
         yield client
 
 
-def sign_up(names: NameStore, database: str, label: str) -> list[str]:
-    names.claims.claim(f"{database}.{label}", database, label, names=[f"{database}:{label}"])
-    return names.claims.settle_soon(database, [f"{database}.{label}"])
+def sign_up(names: NameStore, database: str, local_part: str) -> list[str]:
+    names.claims.claim(
+        f"{database}.{local_part}", database, local_part, names=[f"{database}:{local_part}"]
+    )
+    return names.claims.settle_soon(database, [f"{database}.{local_part}"])
 
 
 def test_one_call_settles_all_that_is_due_and_the_next_sign_up_learns_of_it(
@@ -44,7 +46,7 @@ def test_one_call_settles_all_that_is_due_and_the_next_sign_up_learns_of_it(
 ) -> None:
     monkeypatch.setattr(backlog, "REPORTED_MIN", 3)
     with late_settles() as late:
-        assert [sign_up(names, "joined", label) for label in "abc"] == [[], [], []]
+        assert [sign_up(names, "joined", local_part) for local_part in "abc"] == [[], [], []]
         assert late.waited_for() == ["Claim"] * 3
         late.let_go()
         assert late.waited_for() == ["Settle"]
@@ -55,8 +57,8 @@ def test_one_call_settles_all_that_is_due_and_the_next_sign_up_learns_of_it(
 
 def test_one_setting_restores_waiting_also_in_a_copy_of_the_client(server: ServedNode) -> None:
     with NameStore(server.endpoint, wait_for_settle=True) as original, late_settles():
-        for label, names in (("a", original), ("b", copy(original))):
-            assert sign_up(names, "waiting", label) == [f"waiting.{label}"]
+        for local_part, names in (("a", original), ("b", copy(original))):
+            assert sign_up(names, "waiting", local_part) == [f"waiting.{local_part}"]
             assert not names.claims.list("waiting")
     with pytest.raises(ConfigError, match="True or False"):
         NameStore(server.endpoint, wait_for_settle="false")  # type: ignore[arg-type]
@@ -72,9 +74,9 @@ work = Backlog._work
 Backlog._work = lambda *args: (time.sleep(0.2), work(*args))  # the rest has ended by then
 names = NameStore(endpoint, timeout=60)
 
-def sign_up(label="a"):
-    names.claims.claim(database + label, database, names=[f"{database}:{label}"])
-    names.claims.settle_soon(database, [database + label])
+def sign_up(local_part="a"):
+    names.claims.claim(database + local_part, database, names=[f"{database}:{local_part}"])
+    names.claims.settle_soon(database, [database + local_part])
 
 async def with_asyncio():
     claims = aio.NameStore(endpoint, timeout=60).claims
@@ -117,8 +119,8 @@ def test_in_an_outage_the_backlog_is_bounded_reported_and_left_to_the_sweep(
     monkeypatch.setattr("namestore.client.async_client.CALL_SECONDS_MAX", 0.2)
     with Proxy(server.endpoint) as proxy, NameStore(proxy.address, timeout=60) as cut:
         with late_settles() as late:
-            for label in "abc":
-                sign_up(cut, "outage", label)
+            for local_part in "abc":
+                sign_up(cut, "outage", local_part)
             proxy.swallow(new=True)
             late.waited_for()
             late.let_go()
@@ -165,7 +167,8 @@ async def test_of_changes_that_arrive_together_only_that_of_the_pending_name_wai
         await names.register_many(["together:a", "together:c"], "ann")
         await names.claims.claim("together", "together", "ann", names=["together:b"])
         *others, waiting = (
-            asyncio.create_task(names.release(f"together:{label}", "ann")) for label in "acb"
+            asyncio.create_task(names.release(f"together:{local_part}", "ann"))
+            for local_part in "acb"
         )
         await asyncio.gather(*others)
         assert not waiting.done()

@@ -43,14 +43,14 @@ def test_a_new_policy_keeps_held_back_names_and_their_look_alikes_closed(
         ({}, looks, "wei\u00df", "WEISS"),
         ({"profile": "exact"}, {"profile": "slug"}, "Alice", "Alice"),
     ]
-    for number, (before, after, label, closed) in enumerate(changes):
+    for number, (before, after, local_part, closed) in enumerate(changes):
         put(names, f"n{number}", **before)
-        for each in ("another", label):
+        for each in ("another", local_part):
             hold_back(names, f"n{number}:{each}")
         assert names.check(f"n{number}:{closed}", "bob").refusal is Refusal.HELD_BACK
         assert put(names, f"n{number}", **after)
         assert names.register(f"n{number}:{closed}", "bob").refusal is Refusal.HELD_BACK
-        assert names.register(f"n{number}:{label}", "ann")
+        assert names.register(f"n{number}:{local_part}", "ann")
 
 
 def test_names_of_other_owners_that_become_alike_open_no_hold_back(names: NameStore) -> None:

@@ -144,7 +144,7 @@ def test_a_node_contacts_only_its_configured_providers(
 
 def test_the_console_reads_bodies_as_the_api_does(node: ServedNode) -> None:
     """Some routes need no token. Bad bodies neither block the node nor count as its errors."""
-    trial = b'{"namespace": {"policy": {}}, "labels": [%b]}'
+    trial = b'{"namespace": {"policy": {}}, "localParts": [%b]}'
     with httpx.Client(base_url=node.http, headers={"Content-Type": "application/json"}) as client:
         eventually(lambda: client.get("/readyz").status_code == 200, "it serves")
         for path, body, status in (

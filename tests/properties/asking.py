@@ -25,12 +25,12 @@ Keys = tuple[tuple[int, str], ...]
 
 def keys_of(policy: Policy, name: str) -> Keys:
     """What a policy demands to be unique; a small stand-in for what Unicode says."""
-    label = name.partition(":")[2]
-    squeezed, looks = label.replace("-", ""), label.replace("0", "o")
+    local_part = name.partition(":")[2]
+    squeezed, looks = local_part.replace("-", ""), local_part.replace("0", "o")
     if policy.look_alikes and policy.squeeze:
         return ((int(KeyKind.SQUEEZED_LOOKS), squeezed.replace("0", "o")),)
     if policy.look_alikes:
-        # Two of one kind, as when a label is shown otherwise than it is compared.
+        # Two of one kind, as when a local part is shown otherwise than it is compared.
         return ((int(KeyKind.LOOKS), looks), (int(KeyKind.LOOKS), looks + "!"))
     return ((int(KeyKind.SQUEEZED), squeezed),) if policy.squeeze else ()
 

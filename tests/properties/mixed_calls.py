@@ -17,7 +17,7 @@ from namestore import NameRecord, NameStore
 from namestore.errors import InvalidRequest, Refused
 from namestore.policy import Policy, policy_from
 
-LABELS = (
+LOCAL_PARTS = (
     ("ian", "Ian", "lan", "1an", "l-an"),
     ("bob", "BOB", "B0B", "b0b", "b-ob"),
     ("mia", "rnia", "Mia", "admin"),
@@ -39,22 +39,24 @@ def namespace_of(name: str) -> str:
 
 
 def split(name: str) -> tuple[str, str]:
-    """Returns the namespace with the scope, and the label."""
+    """Returns the namespace with the scope, and the local part."""
     start = max(name.find(":"), name.find("/")) + 1
     return name[:start], name[start:]
 
 
 def alike(policy: Policy, one: str, other: str) -> bool:
     """Whether two names exclude each other under the policy of their namespace."""
-    (scope, label), (other_scope, other_label) = split(one), split(other)
-    return scope == other_scope and bool(_forms(policy, label) & _forms(policy, other_label))
+    (scope, local_part), (other_scope, other_local_part) = split(one), split(other)
+    return scope == other_scope and bool(
+        _forms(policy, local_part) & _forms(policy, other_local_part)
+    )
 
 
-def _forms(policy: Policy, label: str) -> set[str]:
-    label = label.replace("-", "") if policy.squeeze else label
-    spellings = (label, label.lower()) if policy.look_alikes else ()
+def _forms(policy: Policy, local_part: str) -> set[str]:
+    local_part = local_part.replace("-", "") if policy.squeeze else local_part
+    spellings = (local_part, local_part.lower()) if policy.look_alikes else ()
     shapes = {each.translate(_SHAPES).replace("rn", "m") for each in spellings}
-    return {label.lower(), *(f"looks like {shape}" for shape in shapes)}
+    return {local_part.lower(), *(f"looks like {shape}" for shape in shapes)}
 
 
 class Driver:
@@ -73,7 +75,9 @@ class Driver:
         self._names, self._random, self._allow_steps = names, Random(seed), allow_steps
         self._prefix = f"s{seed}-"
         self._spaces = [self._prefix + each for each in ("a", "b", "scoped")]
-        self._labels = sum(self._random.sample(LABELS, self._random.choice((1, 1, 2))), ())
+        self._local_parts = sum(
+            self._random.sample(LOCAL_PARTS, self._random.choice((1, 1, 2))), ()
+        )
         self.steps: list[tuple[object, ...]] = []
         self._policies: dict[str, Policy] = {}
         # The policies that are being rolled out.
@@ -154,8 +158,11 @@ class Driver:
         space = namespace_of(row.name) or self._space()
         new = [self._name(space) for _ in range(choice((0, 1, 1, 1, 2)) or not row.name)]
         if row.name and self._chance(0.25):  # another spelling
-            scope, label = split(row.name)
-            new = [scope + choice([each for each in self._labels if each.lower() == label.lower()])]
+            scope, local_part = split(row.name)
+            new = [
+                scope
+                + choice([each for each in self._local_parts if each.lower() == local_part.lower()])
+            ]
         if any(key == other for other, _ in self._open.values()):
             return  # the row is locked
         claim_id = f"{self._prefix}{len(self.steps)}"
@@ -294,7 +301,7 @@ class Driver:
         """A stranger gets nothing like a name, and an owner at its limit gets nothing at all."""
         closed = [*live, *(each.display_name for each in self._held_back.values())]
         scopes = sorted({split(name)[0] for name in closed})
-        asked = [scope + label for scope in scopes for label in self._labels]
+        asked = [scope + local_part for scope in scopes for local_part in self._local_parts]
         for name, result in zip(asked, asked and self._names.check_many(asked), strict=True):
             policy = self._policies[namespace_of(name)]
             assert not (result and any(alike(policy, name, each) for each in closed)), name
@@ -325,7 +332,7 @@ class Driver:
     def _name(self, space: str = "") -> str:
         space = space or self._space()
         scope = self._random.choice(("x/", "y/")) if space.endswith("scoped") else ""
-        return f"{space}:{scope}{self._random.choice(self._labels)}"
+        return f"{space}:{scope}{self._random.choice(self._local_parts)}"
 
     def _has_row(self, record: NameRecord) -> bool:
         return any(row.name.lower() == record.name for row in self._rows.values())

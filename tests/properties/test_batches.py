@@ -35,9 +35,9 @@ from tests.support.registry_driver import RegistryDriver
 
 # Enough names that most are free, and few enough that some are taken or look alike.
 _NAMES = [
-    f"{namespace}:{label}{number}"
+    f"{namespace}:{local_part}{number}"
     for namespace in ("user", "post", "plain")
-    for label in ("lo", "l0", "l-o")
+    for local_part in ("lo", "l0", "l-o")
     for number in "123456"
 ]
 _ROOMY = Policy(look_alikes=True, names_max=9, names_per_owner_max=4, hold_back=HoldBack.fixed(90))
@@ -110,17 +110,17 @@ _JUDGES = [
         Policy(Profile.EMAIL, look_alikes=True),
     )
 ]
-_labels = st.one_of(
+_local_parts = st.one_of(
     st.text("aAIl1O0m-_.@/ \u00e9\u0430\u738b", min_size=1, max_size=8),
     st.sampled_from(("Admin", "paypa1", "Ann@example.org", "index.html")),
 )
 
 
 @given(
-    names=st.lists(st.tuples(st.sampled_from(("user", "post", "plain")), _labels), min_size=1),
+    names=st.lists(st.tuples(st.sampled_from(("user", "post", "plain")), _local_parts), min_size=1),
     judges=st.lists(st.sampled_from(_JUDGES), min_size=3, max_size=3),
 )
-def test_judging_many_labels_equals_judging_each(
+def test_judging_many_local_parts_equals_judging_each(
     names: list[tuple[str, str]], judges: list[Judge]
 ) -> None:
     """In namespaces with a policy, with a pending one as well, and with none."""

@@ -22,7 +22,15 @@ from namestore.server.service import policy_check
 from tests.support.registry_driver import RegistryDriver
 
 # The first four look alike. "Il" and "il" are spellings of one name, but only one looks like "ll".
-LABELS = ("ll", "l1", "1l", "Il", "il", "xy", "x")  # only an adopted name can be as short as "x"
+LOCAL_PARTS = (
+    "ll",
+    "l1",
+    "1l",
+    "Il",
+    "il",
+    "xy",
+    "x",
+)  # only an adopted name can be as short as "x"
 # A database and an owner. The first two can move to the other database.
 ROWS = ("eu1", "us1", "eu2", "eu3", "us4")
 TWINS = {"eu1": "us1", "us1": "eu1"}
@@ -31,11 +39,11 @@ TRANSACTIONS = ("eu-a", "eu-b", "us-a")
 
 @dataclass
 class Write:
-    """A change in an open transaction. An empty label deletes the row. A copy locks its twin."""
+    """A change in an open transaction. An empty value deletes the row. A copy locks its twin."""
 
     claim_id: str
     row: str
-    label: str
+    local_part: str
     copy_of: str = ""
 
 
@@ -71,8 +79,8 @@ class Applications(RuleBasedStateMachine):
         policy_check.compiled(encode_policy(policy))
         self.registry.decide(PutNamespace(b"put", "user", encode_policy(policy), 0))
         self.databases.rows, self.old = dict(old), {row[2:]: each for row, each in old.items()}
-        for row, label in old.items():
-            name = f"user:{label}"
+        for row, local_part in old.items():
+            name = f"user:{local_part}"
             wanted = RequestedName(
                 name, row.encode(), row[2:], database=row[:2], adopted=True, may_override=True
             )
@@ -82,12 +90,14 @@ class Applications(RuleBasedStateMachine):
     @rule(
         transaction=st.sampled_from(TRANSACTIONS),
         changes=st.lists(
-            st.tuples(st.sampled_from(ROWS), st.sampled_from(("", *LABELS))), min_size=1, max_size=4
+            st.tuples(st.sampled_from(ROWS), st.sampled_from(("", *LOCAL_PARTS))),
+            min_size=1,
+            max_size=4,
         ),
     )
     def write(self, transaction: str, changes: list[tuple[str, str]]) -> None:
-        for row, label in changes:
-            self._write(transaction, row, label)
+        for row, local_part in changes:
+            self._write(transaction, row, local_part)
 
     @rule(transaction=st.sampled_from(TRANSACTIONS))
     def copy(self, transaction: str) -> None:
@@ -97,21 +107,21 @@ class Applications(RuleBasedStateMachine):
         if TWINS[row] in rows and row not in rows and not is_locked:
             self._write(transaction, row, rows[TWINS[row]], TWINS[row])
 
-    def _write(self, transaction: str, row: str, label: str, copy_of: str = "") -> None:
+    def _write(self, transaction: str, row: str, local_part: str, copy_of: str = "") -> None:
         databases, database = self.databases, transaction[:2]
         own = databases.open[transaction]
         others = [w for writes in databases.open.values() if writes is not own for w in writes]
         locked = [each for write in others for each in (write.row, write.copy_of)]
-        old = (databases.rows | {write.row: write.label for write in own}).get(row, "")
-        if not row.startswith(database) or row in locked or old == label:
+        old = (databases.rows | {write.row: write.local_part for write in own}).get(row, "")
+        if not row.startswith(database) or row in locked or old == local_part:
             return
         visible = [each for each in sorted(databases.ids) if each.startswith(database)]
         claim = Claim(
             f"{database}{next(self.numbers)}",
             database,
             row[2:],
-            (Candidate(f"user:{label}"),) if label else (),
-            f"user:{label}" if copy_of else old and f"user:{old}",
+            (Candidate(f"user:{local_part}"),) if local_part else (),
+            f"user:{local_part}" if copy_of else old and f"user:{old}",
             (*visible, *(write.claim_id for write in own)),
             from_database=copy_of[:2],
         )
@@ -119,15 +129,15 @@ class Applications(RuleBasedStateMachine):
         self.registry.clock_ms += 1
         checked, refused = policy_check.check(book, claim, 0)
         if refused:
-            assert (label, copy_of) == ("x", "")
+            assert (local_part, copy_of) == ("x", "")
             return
         (outcome,) = self.registry.decide(checked)
         if outcome.verdict is Verdict.CLAIMED:
-            own.append(Write(claim.claim_id, row, label, copy_of))
+            own.append(Write(claim.claim_id, row, local_part, copy_of))
         else:
-            self._check_refusal(outcome, row, label)
+            self._check_refusal(outcome, row, local_part)
 
-    def _check_refusal(self, outcome: Outcome, row: str, label: str) -> None:
+    def _check_refusal(self, outcome: Outcome, row: str, local_part: str) -> None:
         """Without open claims or hold-backs, only the name of another row is a reason."""
         if outcome.verdict is not Verdict.HELD_BACK and not self.registry.meta.claim_count:
             rows = self.databases.rows
@@ -137,7 +147,7 @@ class Applications(RuleBasedStateMachine):
             assert (
                 is_twice
                 or was_shared
-                or any(self._conflict(label, rows[each]) for each in rows if each != row)
+                or any(self._conflict(local_part, rows[each]) for each in rows if each != row)
             )
 
     @rule(transaction=st.sampled_from(TRANSACTIONS), kept=st.integers(0, 3))
@@ -149,8 +159,10 @@ class Applications(RuleBasedStateMachine):
         databases = self.databases
         for write in databases.open[transaction]:
             databases.ids.add(write.claim_id)
-            databases.rows[write.row] = write.label
-        databases.rows = {row: label for row, label in databases.rows.items() if label}
+            databases.rows[write.row] = write.local_part
+        databases.rows = {
+            row: local_part for row, local_part in databases.rows.items() if local_part
+        }
         databases.open[transaction] = []
 
     @rule(places=st.lists(st.integers(0, 9), min_size=1, max_size=5))
@@ -167,7 +179,7 @@ class Applications(RuleBasedStateMachine):
                 databases.ids.discard(claim.claim_id)
 
     def _conflict(self, one: str, other: str) -> bool:
-        look_alike = self.look_alikes and {one, other} <= set(LABELS[:4])
+        look_alike = self.look_alikes and {one, other} <= set(LOCAL_PARTS[:4])
         return look_alike or one.lower() == other.lower()
 
     @invariant()
@@ -182,7 +194,7 @@ class Applications(RuleBasedStateMachine):
                 or not self._conflict(rows[one], rows[other])
             )
         records = {record.name: record for record in queries.records(view, "")}
-        assert {f"user:{label.lower()}" for label in rows.values()} <= records.keys()
+        assert {f"user:{local_part.lower()}" for local_part in rows.values()} <= records.keys()
         for record in records.values():
             if not record.pending:
                 own = {row for row in rows if f"user:{rows[row].lower()}" == record.name}
@@ -209,8 +221,8 @@ class Applications(RuleBasedStateMachine):
             while self.registry.meta.claim_count:
                 self.settle([7])
                 self.rows_differ_and_settled_names_equal_them()
-            labels = {label.lower() for label in self.databases.rows.values()}
-            assert len(self.registry.names()) == len(labels)
+            local_parts = {local_part.lower() for local_part in self.databases.rows.values()}
+            assert len(self.registry.names()) == len(local_parts)
 
 
 TestApplications = Applications.TestCase

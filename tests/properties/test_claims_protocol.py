@@ -284,8 +284,8 @@ class Model:
         is_conditional = Rule.SETTLING_IS_CONDITIONAL_ON_THE_CLAIM in self.rules
         if not is_conditional and new in ("a", "b") and not committed and claim not in unsettled(s):
             return put(s, new, Name())
-        for label in "ab":
-            name: Name = getattr(s, label)
+        for local_part in "ab":
+            name: Name = getattr(s, local_part)
             own = [mark for mark in name.marks if mark.claim == claim and not mark.committed]
             if not own:
                 continue
@@ -297,10 +297,10 @@ class Model:
             if Rule.A_NAME_WAITS_FOR_ALL_ITS_CLAIMS not in self.rules:
                 marks = tuple(mark for mark in marks if mark.committed)
             if not all(mark.committed for mark in marks):
-                s = put(s, label, name._replace(marks=marks))
+                s = put(s, local_part, name._replace(marks=marks))
             else:
                 left = marks[-1].left if marks else name.left
-                s = put(s, label, Name(frozenset(rows_after(name, marks)), left=left))
+                s = put(s, local_part, Name(frozenset(rows_after(name, marks)), left=left))
         return s
 
     # -- a transaction: each step yields the states after it, and the transaction -----------------
@@ -455,12 +455,12 @@ class Model:
         return None
 
 
-def put(s: State, label: str, name: Any) -> State:
-    return s._replace(**{label: name})
+def put(s: State, local_part: str, name: Any) -> State:
+    return s._replace(**{local_part: name})
 
 
-def rows_with(rows: Iterable[tuple[str, str]], label: str) -> frozenset[str]:
-    return frozenset(row[:3] for row, has in rows if has == label)
+def rows_with(rows: Iterable[tuple[str, str]], local_part: str) -> frozenset[str]:
+    return frozenset(row[:3] for row, has in rows if has == local_part)
 
 
 def is_known(row: str, name: Name) -> bool:
@@ -503,13 +503,13 @@ def unsettled(s: State) -> set[Id]:
 
 
 def broken_promise(s: State, scenario: Scenario) -> str | None:
-    for label in "ab":
-        name: Name = getattr(s, label)
-        rows = rows_with(s.rows, label)
-        are_adopted = all(scenario.rows.get(row) == has for row, has in s.rows if has == label)
-        if len({row[2:] for row, has in s.rows if has == label}) > 1 and not are_adopted:
+    for local_part in "ab":
+        name: Name = getattr(s, local_part)
+        rows = rows_with(s.rows, local_part)
+        are_adopted = all(scenario.rows.get(row) == has for row, has in s.rows if has == local_part)
+        if len({row[2:] for row, has in s.rows if has == local_part}) > 1 and not are_adopted:
             return "two owners or columns have one name"
-        if not (name.marks or rows) and name.left != dict(s.ends).get(label, Left()):
+        if not (name.marks or rows) and name.left != dict(s.ends).get(local_part, Left()):
             return "a name has not ended as its options say"
         # After a lost lock, the registry may remember an original that is gone. Reconciling helps.
         if not name.marks and name.rows != rows and not (s.lost_a_lock and name.rows > rows):

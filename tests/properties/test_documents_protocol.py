@@ -144,15 +144,15 @@ IS_PREPARED = ("decided", "only the lock is committed")
 def claim(s: State, claim_id: int, key: int, new: str, old: str) -> State | None:
     """The rpc Claim. None: refused."""
     names = dict(zip(NAMES, s.names, strict=True))
-    for label in new:
-        name = names[label]
+    for local_part in new:
+        name = names[local_part]
         if keys_after(name, [mark for mark in name.marks if mark.takes or mark.committed]):
             return None
-        names[label] = name._replace(marks=(*name.marks, Mark(claim_id, key, takes=True)))
-    for label in old:
-        name = names[label]
+        names[local_part] = name._replace(marks=(*name.marks, Mark(claim_id, key, takes=True)))
+    for local_part in old:
+        name = names[local_part]
         if key in (*name.keys, *(mark.key for mark in name.marks)):
-            names[label] = name._replace(marks=(*name.marks, Mark(claim_id, key, takes=False)))
+            names[local_part] = name._replace(marks=(*name.marks, Mark(claim_id, key, takes=False)))
     return s._replace(names=tuple(names.values()))
 
 
@@ -357,8 +357,8 @@ class Model:
 
     def broken_promise(self, s: State) -> str | None:
         holders = [
-            {key for key, each in enumerate(s.documents) if label in getattr(each, "name", "")}
-            for label in NAMES
+            {key for key, each in enumerate(s.documents) if local_part in getattr(each, "name", "")}
+            for local_part in NAMES
         ]
         if any(len(keys) > 1 for keys in holders):
             return "two documents have one name"
@@ -378,8 +378,8 @@ class Model:
         first = State(
             tuple(each if each in (NEW, GONE) else Document(each, None) for each in documents),
             tuple(
-                Name(frozenset(key for key, each in enumerate(documents) if each == label))
-                for label in NAMES
+                Name(frozenset(key for key, each in enumerate(documents) if each == local_part))
+                for local_part in NAMES
             ),
             (Process(),) * len(writers),
             (Process(),) * (4 - len(writers)),

@@ -16,7 +16,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from namestore.core.names import LABEL_BYTES_MAX
+from namestore.core.names import LOCAL_PART_BYTES_MAX
 from namestore.core.policy import PRESETS, Policy, PolicyReason, Profile
 from namestore.errors import InvalidRequest
 from namestore.policy.confusables import SKELETON_BYTES_MAX, prototypes, skeleton
@@ -80,7 +80,7 @@ def _check_fixed_point(judge: Judge, name: str) -> None:
         return
     canonical = judged.canonical
     assert judge.canonical(canonical) == canonical
-    assert 1 <= len(canonical.encode()) <= LABEL_BYTES_MAX
+    assert 1 <= len(canonical.encode()) <= LOCAL_PART_BYTES_MAX
     assert judge.policy.length_min <= len(canonical) * (1 if canonical.isascii() else 2)
     assert len(canonical) <= judge.policy.length_max
     again = judge.judge(canonical)

@@ -644,7 +644,7 @@ class SpelledByYesterday(Planted):
 class SpelledAsWritten(Planted):
     """A request uses the name as written instead of its canonical form."""
 
-    replaced = ((policy_check.Rules, "canonical", lambda rules, label: label),)
+    replaced = ((policy_check.Rules, "canonical", lambda rules, local_part: local_part),)
 
 
 class PolicyAtOnce(Planted):

@@ -321,13 +321,15 @@ class Judge:
 
     def _refusals_by_policy(self, name: str, revision: int, word: str) -> set[str]:
         """Returns the refusals that the policies have for a name. `word` may be reserved."""
-        namespace, _, label = name.partition(":")
+        namespace, _, local_part = name.partition(":")
         space = self._ledger.space(namespace, revision)
         policies = [policy for policy in (space.policy, space.pending) if policy is not None]
         found = set()
         if any(word in policy.reserved for policy in policies):
             found.add("RESERVED_WORD")
-        is_no_slug = any(policy.profile is Profile.SLUG for policy in policies) and "_" in label
+        is_no_slug = (
+            any(policy.profile is Profile.SLUG for policy in policies) and "_" in local_part
+        )
         both = {spelled(policy, name) for policy in (space.policy, space.pending)}
         if is_no_slug or (space.pending is not None and len(both) > 1):
             found.add("INVALID_BY_POLICY")

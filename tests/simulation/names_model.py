@@ -3,7 +3,7 @@
 `tests.properties.registry_model` decides all commands again, in the order and at the times of the
 log. It shares no code with the state machine. The `Ledger` also keeps the state of names and
 namespaces after each entry, so that the checks can verify a read by its revision. Unique keys are
-computed independently, for the few letters that the labels here consist of.
+computed independently, for the few letters that the local parts here consist of.
 
 Invariant: the ledger keeps a request's first result, which all retries must get, too.
 """

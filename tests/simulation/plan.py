@@ -122,7 +122,7 @@ class Lives:
 
     Attributes:
         callers: Number of callers.
-        labels: Number of labels that they use in each namespace.
+        local_parts: Number of local parts that they use in each namespace.
         capitals: Share of the calls that capitalize names.
         policy: Index into `callers_whole.POLICIES` of the first policy. Negative: none.
         policies: Share of the calls that concern policies.
@@ -134,7 +134,7 @@ class Lives:
     """
 
     callers: int = 0
-    labels: int = 4
+    local_parts: int = 4
     capitals: float = 0.0
     policy: int = -1
     policies: float = 0.0

@@ -382,7 +382,7 @@ def with_whole_callers(plan: Plan) -> Plan:
         return plan
     lives = Lives(
         callers=rng.choice([2, 4, 6]),
-        labels=rng.choice([2, 4, 9]),
+        local_parts=rng.choice([2, 4, 9]),
         capitals=random.Random(f"capitals {plan.seed}").choice([0, 0, 0.3]),
         policy=rng.choice([-1, -1, 1, 2, 3, 4, 7, 9, 10, 11, 12]),
         policies=rng.choice([0, 0.02, 0.1, 0.4]),

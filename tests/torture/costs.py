@@ -1,9 +1,9 @@
 """`python -m tests.torture.costs`: searches for requests that cost a node the most processor time.
 
-First it searches for the most expensive labels of each policy. Then it sends requests with them to
-every rpc of a node, over gRPC and HTTP, with all rights, few rights and no token. It keeps and
-varies the requests with the most processor time per byte, and those that hold the event loop the
-longest. It measures processor time, so other work on the machine matters little.
+First it searches for the most expensive local parts of each policy. Then it sends requests with
+them to every rpc of a node, over gRPC and HTTP, with all rights, few rights and no token. It keeps
+and varies the requests with the most processor time per byte, and those that hold the event loop
+the longest. It measures processor time, so other work on the machine matters little.
 
 Exit codes: 0 the test passed; 1 a request held the event loop for more than 100 ms, filled the log,
 or caused an internal error.
@@ -248,25 +248,25 @@ def expensive_names(rng: Random, seconds: float) -> list[Text]:
             text = shapes.varied_text(rng, rng.choice(list(best.values()))[1])
             text = text if rng.random() < 0.7 else shapes.random_text(rng, namespace)
             for power, (most, _) in best.items():
-                if all(_label_us(judge, text, power) > most for _ in range(2)):
-                    best[power] = _label_us(judge, text, power), text
+                if all(_local_part_us(judge, text, power) > most for _ in range(2)):
+                    best[power] = _local_part_us(judge, text, power), text
         print(
-            f"{namespace}: up to {best[0][0] / 1000:.1f} ms for a label, {best[1][0]:.0f} µs a byte"
+            f"{namespace}: up to {best[0][0] / 1000:.1f} ms for a name, {best[1][0]:.0f} µs a byte"
         )
         names += [text for _, text in best.values()] * 2
     return names
 
 
-def _label_us(judge: Judge, text: Text, power: int) -> float:
-    """Returns the time for a label, divided by its bytes if `power` is 1. 0: it is not a name."""
-    label = text.label()
+def _local_part_us(judge: Judge, text: Text, power: int) -> float:
+    """Returns the time for a local part, divided by its bytes if `power` is 1. 0: it is invalid."""
+    local_part = text.local_part()
     try:
         began = time.thread_time()
-        normalized_name(f"a:{label[:2000]}")
+        normalized_name(f"a:{local_part[:2000]}")
     except InvalidName:
         return 0.0
-    judge.judge(label)
-    return float((time.thread_time() - began) * 1e6 / max(64, len(label.encode())) ** power)
+    judge.judge(local_part)
+    return float((time.thread_time() - began) * 1e6 / max(64, len(local_part.encode())) ** power)
 
 
 def search(bench: Bench, rng: Random, names: Sequence[Text], seconds: float) -> int:

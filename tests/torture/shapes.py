@@ -48,14 +48,14 @@ class Text:
     digits: str
     runs: tuple[tuple[str, int], ...]
 
-    def label(self) -> str:
+    def local_part(self) -> str:
         """Returns the text without its namespace, and with a new number."""
         number = "".join(chr(ord(self.digits) + int(each)) for each in str(next(_serial) % 10**6))
         return number + "".join(_run(*each) for each in self.runs)
 
     def text(self) -> str:
         """Returns the whole text, with a new number."""
-        return f"{self.namespace}:{self.label()}" if self.namespace else self.label()
+        return f"{self.namespace}:{self.local_part()}" if self.namespace else self.local_part()
 
 
 @dataclass(frozen=True)

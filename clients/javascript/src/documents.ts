@@ -129,7 +129,8 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     await translated(this.#collection.bind());
     let stored = transactions.withKey(rest);
     const names = await translated(this.#stamps.signUp(stored, plan, { ...flags, write }));
-    for (const field of this.fields) stored = withValue(stored, field.path, field.labelIn(names));
+    for (const field of this.fields)
+      stored = withValue(stored, field.path, field.localPartIn(names));
     return stored as Given & Record<Field, string | null>;
   }
 
@@ -155,7 +156,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     const plan = (now: Snapshot) => this.#plan(now, given);
     const change = this.#stamps.change(await this.#collection.keyOf(key), plan, options);
     const values = await translated(change);
-    const entries = this.fields.map((field) => [field.path, field.labelIn(values)]);
+    const entries = this.fields.map((field) => [field.path, field.localPartIn(values)]);
     return Object.fromEntries(entries);
   }
 
@@ -295,11 +296,13 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       const generates = isSlug && given[path] === "";
       const isSame = field.nameIn(after) === old && (old !== null || !values[path]);
       if (isSame && !generates) return [];
-      const label = field.labelIn(after);
-      if (label === null && !generates) return [{ field, old, candidates: [] }];
+      const localPart = field.localPartIn(after);
+      if (localPart === null && !generates) return [{ field, old, candidates: [] }];
       const title = () => field.titleIn(after);
-      const labels = isSlug ? slugCandidates(label ?? "", title, field.slugify) : [label];
-      return [{ field, old, candidates: labels.map((each) => field.prefixIn(after) + each) }];
+      const localParts = isSlug
+        ? slugCandidates(localPart ?? "", title, field.slugify)
+        : [localPart];
+      return [{ field, old, candidates: localParts.map((each) => field.prefixIn(after) + each) }];
     });
     return { changes, others: Object.fromEntries(others.map((path) => [path, given[path]])) };
   }

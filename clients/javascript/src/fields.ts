@@ -77,19 +77,21 @@ export class NameField {
   }
 
   /** Returns the field's value, or null. Only text that is not empty is a name. */
-  labelIn(values: Document): string | null {
+  localPartIn(values: Document): string | null {
     const value = values[this.path];
     return typeof value === "string" && value ? value : null;
   }
 
   /** Returns the name as the registry has it, or null. */
   nameIn(values: Document): string | null {
-    const label = this.labelIn(values);
+    const localPart = this.localPartIn(values);
     const scope = this.#scopeIn(values);
-    return label === null || scope === undefined ? null : `${this.namespace}:${scope}${label}`;
+    return localPart === null || scope === undefined
+      ? null
+      : `${this.namespace}:${scope}${localPart}`;
   }
 
-  /** Returns what precedes the label in a name. Throws `InvalidRequest` for an invalid scope. */
+  /** Returns what precedes the local part. Throws `InvalidRequest` for an invalid scope. */
   prefixIn(values: Document): string {
     const scope = this.#scopeIn(values);
     if (scope !== undefined) return `${this.namespace}:${scope}`;
@@ -98,7 +100,7 @@ export class NameField {
   }
 
   /** The inverse of `nameIn`. */
-  labelOf(name: string): string {
+  localPartOf(name: string): string {
     return name.slice(name.indexOf(this.scope ? "/" : ":") + 1);
   }
 

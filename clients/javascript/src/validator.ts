@@ -15,7 +15,7 @@ export const COPY = "namestore_copy";
 /** The member of the copy that drivers do not write back as it is stored. */
 export const SEAL = "namestore_seal";
 
-const LABEL = "namestore: only UniqueNames may write ";
+const COMMENT_START = "namestore: only UniqueNames may write ";
 const NAMED_MAX = 100;
 // What MongoDB hashes before the length of a string: the seed 0, and its number for the type.
 const HASH_PREFIX = Buffer.from([0, 0, 0, 0, 15, 0, 0, 0]);
@@ -51,7 +51,7 @@ export async function setRules(
   { present, seal, write }: { present: Document; seal: Document; write: Document },
 ): Promise<void> {
   const before = clausesOf(present.validator ?? {});
-  const theirs = before.filter((each) => !String(each.$comment).startsWith(LABEL));
+  const theirs = before.filter((each) => !String(each.$comment).startsWith(COMMENT_START));
   const install = (clauses: Document[], more = {}) => {
     const validator = clauses.length > 1 ? { $and: clauses } : (clauses[0] ?? {});
     return collection.db.command({
@@ -117,7 +117,7 @@ function rulesFor(fields: readonly Guarded[]): Document[] {
   });
   const isSealed = { $eq: [{ $type: `$${COPY}.${SEAL}.symbol` }, "symbol"] };
   const rule = (path: string, ...all: Document[]) => ({
-    $comment: LABEL + path,
+    $comment: COMMENT_START + path,
     $expr: { $and: [isCopied(path), ...all] },
   });
   // A clone that MongoDB itself makes, as with $merge, keeps the seal, but has another _id.

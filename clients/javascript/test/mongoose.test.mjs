@@ -60,9 +60,9 @@ const name = () => unique("u");
 
 /** Asserts which names are held for good. All others are free. */
 async function held(expected, namespace = "user") {
-  for (const [label, isHeld] of Object.entries(expected)) {
-    const record = await node.lookup(`${namespace}:${label}`);
-    assert.equal(record && !record.pending, isHeld || null, label);
+  for (const [localPart, isHeld] of Object.entries(expected)) {
+    const record = await node.lookup(`${namespace}:${localPart}`);
+    assert.equal(record && !record.pending, isHeld || null, localPart);
   }
 }
 

@@ -16,8 +16,8 @@ from namestore.reconcile import Difference, Kind, Report, _adoption, _progress, 
 from tests.support.observed_store import ObservedStore
 from tests.unit.cli.conftest import Run
 
-LABELS = ["Ann", "paypal", "x", "admin", "ann", "paypa1", "X", "ANN", "a b", "bad\x01", "far"]
-ROWS = [*((label, str(key)) for key, label in enumerate(LABELS)), ("second", "0")]
+LOCAL_PARTS = ["Ann", "paypal", "x", "admin", "ann", "paypa1", "X", "ANN", "a b", "bad\x01", "far"]
+ROWS = [*((local_part, str(key)) for key, local_part in enumerate(LOCAL_PARTS)), ("second", "0")]
 
 
 @pytest.fixture

@@ -136,10 +136,10 @@ def test_a_dry_run_has_the_results_of_the_import(run: Run, store: ObservedStore)
         {"profile": "username", "look_alikes": True, "reserved": ["root"], "hold_back": 10**9}
     )
     store.names.put_namespace("user", policy)
-    for label in ("paypal", "mine", "left", "gone"):
-        store.holds(f"user:{label}", "o")
-    for label in ("left", "gone"):
-        store.names.release(f"user:{label}", "o")
+    for local_part in ("paypal", "mine", "left", "gone"):
+        store.holds(f"user:{local_part}", "o")
+    for local_part in ("left", "gone"):
+        store.names.release(f"user:{local_part}", "o")
     rows = [
         "PayPal,p",
         "paypa1,p",

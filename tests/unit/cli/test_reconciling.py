@@ -31,8 +31,8 @@ def set_clock(monkeypatch: pytest.MonkeyPatch, time: datetime) -> None:
 def names(store: ObservedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     set_clock(monkeypatch, BEFORE)
     store.names.put_namespace("user", policy_from({"profile": "username", "reserved": ["admin"]}))
-    for label, owner in (("Ann", "1"), ("bob", "2"), ("cy", "other"), ("orphan", "9")):
-        store.holds(f"user:{label}", owner)
+    for local_part, owner in (("Ann", "1"), ("bob", "2"), ("cy", "other"), ("orphan", "9")):
+        store.holds(f"user:{local_part}", owner)
     store.holds("post:hello", "1")
 
 
@@ -53,7 +53,7 @@ def test_only_the_requested_repairs_are_made(
     kinds = {"new": "MISSING", "admin": "ADOPTED", "bad\x01": "INVALID", "ann": "SHARED"}
     kinds |= {"cy": "WRONG_OWNER", "orphan": "WITHOUT_ROW"}
     assert differences(result.stdout) == {
-        f"user:{label}": (kind, label in fixed) for label, kind in kinds.items()
+        f"user:{local_part}": (kind, local_part in fixed) for local_part, kind in kinds.items()
     }
     assert result.exit_code == 1
     if "new" in fixed:
@@ -82,8 +82,8 @@ def test_names_that_changed_after_the_export_are_left_alone(
     run: Run, store: ObservedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     names = store.names
-    for label in ("slow", "waiting", "early"):
-        names.register(f"user:{label}", "8", ttl=timedelta(days=6))
+    for local_part in ("slow", "waiting", "early"):
+        names.register(f"user:{local_part}", "8", ttl=timedelta(days=6))
     names.confirm("user:early", "8")
     names.claims.claim("c1", "eu", "11", names=["user:pending"])
     set_clock(monkeypatch, AFTER)
@@ -199,8 +199,8 @@ def test_the_option_database_is_recorded_and_protects_the_names_of_the_others(
     kinds |= {"gone": "WITHOUT_ROW", "orphan": "WITHOUT_ROW"}
     for options in ((), RELEASE):
         assert differences(run(*command, *options, stdin=rows).stdout) == {
-            f"user:{label}": (kind, bool(options) and label != "orphan")
-            for label, kind in kinds.items()
+            f"user:{local_part}": (kind, bool(options) and local_part != "orphan")
+            for local_part, kind in kinds.items()
         }
     own = dict.fromkeys(("ann", "dan", "new"), "eu-west")
     assert places(store) == own | {"bob": "eueu-west", "cy": "eu", "orphan": ""}
@@ -345,17 +345,17 @@ def test_adding_a_database_to_a_record_does_not_close_its_name(store: ObservedSt
     assert store.names.register("user:bob", "5")
 
 
-@pytest.mark.parametrize("label", ("o1", "ol"))
-def test_a_hold_back_of_a_policy_is_passed_only_as_an_exception(label: str) -> None:
+@pytest.mark.parametrize("local_part", ("o1", "ol"))
+def test_a_hold_back_of_a_policy_is_passed_only_as_an_exception(local_part: str) -> None:
     with testing.registry() as names:
         names.put_namespace("user", policy_from({"look_alikes": True, "hold_back": 3600}))
         names.register("user:o1", "9")
         names.release("user:o1", "9")
-        report = reconcile(names, "user", lambda: [(label, "7")], fix=True)
+        report = reconcile(names, "user", lambda: [(local_part, "7")], fix=True)
         assert [(each.kind.name, each.reason) for each in report.differences] == [
             ("ADOPTED", "held_back")
         ]
-        assert names.history(f"user:{label}").holdings[-1].override
+        assert names.history(f"user:{local_part}").holdings[-1].override
 
 
 @pytest.mark.parametrize(
@@ -366,7 +366,9 @@ def test_spaces_around_a_name_are_part_of_it(run: Run, store: ObservedStore, row
     assert [name for name, owner in store.owners.items() if owner == "8"] == ["user: pad "]
 
 
-def test_the_first_sign_up_can_bind_the_label_while_a_file_is_adopted(store: ObservedStore) -> None:
+def test_the_first_sign_up_can_bind_the_local_part_while_a_file_is_adopted(
+    store: ObservedStore,
+) -> None:
     def rows() -> Iterator[tuple[str, str]]:
         store.names.databases.report("eu", "production")
         yield "alice", "7"

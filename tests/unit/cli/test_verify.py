@@ -22,7 +22,7 @@ def _copy(names: NameStore) -> Copy:
 
 
 def test_later_changes_are_not_differences(leader: NameStore) -> None:
-    leader.register_many([f"user:{label}" for label in "abcdé"], "ann")
+    leader.register_many([f"user:{local_part}" for local_part in "abcdé"], "ann")
     leader.register("user:reserved", "ann", ttl=60)
     copy = _copy(leader)
     leader.release("user:a", "ann")

@@ -15,27 +15,29 @@ from tests.support.lives import Life
 TWO = Policy(hold_back=HoldBack.fixed(3600), held_back_per_owner_max=2)
 
 
-def held_back(life: Life, *labels: str) -> list[str]:
+def held_back(life: Life, *local_parts: str) -> list[str]:
     view = life.registry.view()
     integrity.check(view, view.meta)
-    return [label for label in labels if queries.held_back(view, f"user:{label}")]
+    return [
+        local_part for local_part in local_parts if queries.held_back(view, f"user:{local_part}")
+    ]
 
 
-def hold(life: Life, label: str, seconds: float, owner: str = "ann") -> None:
-    assert life.take(f"user:{label}", owner) == "GRANTED"
+def hold(life: Life, local_part: str, seconds: float, owner: str = "ann") -> None:
+    assert life.take(f"user:{local_part}", owner) == "GRANTED"
     life.pass_seconds(seconds)
-    assert life.let_go(f"user:{label}", owner) == "RELEASED"
+    assert life.let_go(f"user:{local_part}", owner) == "RELEASED"
 
 
 def test_two_hundred_renames_close_five_names() -> None:
     """The name that the owner really had is among them. A name that is free again redirects."""
     life = Life(replace(PRESETS["username"], names_per_owner_max=1))
-    labels = [f"name{number}" for number in range(201)]
+    local_parts = [f"name{number}" for number in range(201)]
     life.take("user:name0")
     life.pass_seconds(86400)
-    for old, new in pairwise(labels):
+    for old, new in pairwise(local_parts):
         assert life.rename(f"user:{old}", f"user:{new}") == "RENAMED"
-    assert held_back(life, *labels) == labels[:5]
+    assert held_back(life, *local_parts) == local_parts[:5]
     assert queries.redirected(life.registry.view(), "user:name199") is not None
     assert life.take("user:name199", "bob") == "GRANTED"
     assert life.take("user:nameo", "cem") == "HELD_BACK"
@@ -43,16 +45,16 @@ def test_two_hundred_renames_close_five_names() -> None:
 
 def test_the_names_that_were_held_longest_stay_held_back() -> None:
     life = Life(TWO)
-    for label, seconds in (("a", 20), ("b", 10), ("c", 30), ("d", 5)):
-        hold(life, label, seconds)
+    for local_part, seconds in (("a", 20), ("b", 10), ("c", 30), ("d", 5)):
+        hold(life, local_part, seconds)
     hold(life, "e", 1, "bob")
     assert held_back(life, *"abcde") == ["a", "c", "e"]
 
 
 def test_taking_a_name_back_for_a_moment_does_not_lower_its_rank() -> None:
     life = Life(TWO)
-    for label, seconds in (("a", 100), ("a", 1), ("b", 10), ("c", 20)):
-        hold(life, label, seconds)
+    for local_part, seconds in (("a", 100), ("a", 1), ("b", 10), ("c", 20)):
+        hold(life, local_part, seconds)
     assert held_back(life, *"abc") == ["a", "c"]
 
 

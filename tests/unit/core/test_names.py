@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.core.names import LABEL_BYTES_MAX, counted, normalized_name
+from namestore.core.names import LOCAL_PART_BYTES_MAX, counted, normalized_name
 from namestore.errors import InvalidName
 
 
@@ -16,8 +16,8 @@ from namestore.errors import InvalidName
         "user:julian:post:hello",
         "a:b",
         "post:with space",
-        "u2-x:" + "x" * LABEL_BYTES_MAX,
-        "user:" + "é" * (LABEL_BYTES_MAX // 2),
+        "u2-x:" + "x" * LOCAL_PART_BYTES_MAX,
+        "user:" + "é" * (LOCAL_PART_BYTES_MAX // 2),
         "a" + "b" * 31 + ":x",
         "user::",
         "user:x" + "\u0316" * 30,
@@ -34,8 +34,8 @@ def test_normalized_name_composes() -> None:
 
 
 def test_normalized_name_measures_the_canonical_form() -> None:
-    spelt = "user:" + "e\u0301" * (LABEL_BYTES_MAX // 2)
-    assert len(normalized_name(spelt).encode()) == len("user:") + LABEL_BYTES_MAX
+    spelt = "user:" + "e\u0301" * (LOCAL_PART_BYTES_MAX // 2)
+    assert len(normalized_name(spelt).encode()) == len("user:") + LOCAL_PART_BYTES_MAX
 
 
 @pytest.mark.parametrize(
@@ -51,8 +51,8 @@ def test_normalized_name_measures_the_canonical_form() -> None:
         ("user\n:alice", "is not a valid namespace"),
         ("a" * 33 + ":x", "is not a valid namespace"),
         ("user:", "has 0 bytes"),
-        ("user:" + "x" * (LABEL_BYTES_MAX + 1), "has 513 bytes"),
-        ("user:" + "é" * (LABEL_BYTES_MAX // 2 + 1), "has 514 bytes"),
+        ("user:" + "x" * (LOCAL_PART_BYTES_MAX + 1), "has 513 bytes"),
+        ("user:" + "é" * (LOCAL_PART_BYTES_MAX // 2 + 1), "has 514 bytes"),
         ("user:a\n", "a control character, U+000A, at position 2"),
         ("user:\x7f", "a control character, U+007F"),
         ("user:\x00", "a control character, U+0000"),
@@ -71,7 +71,7 @@ def test_normalized_name_explains_each_refusal(text: str, words: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("label", "details"),
+    ("local_part", "details"),
     (
         ("", {"policy_reason": "EMPTY"}),
         ("a" * 513, {"policy_reason": "TOO_LONG", "rule": "BYTES", "limit": "512"}),
@@ -80,9 +80,11 @@ def test_normalized_name_explains_each_refusal(text: str, words: str) -> None:
     ),
     ids=("empty", "long", "control", "surrogate"),
 )
-def test_a_refused_label_has_details_for_translations(label: str, details: dict[str, str]) -> None:
+def test_a_refused_local_part_has_details_for_translations(
+    local_part: str, details: dict[str, str]
+) -> None:
     with pytest.raises(InvalidName) as caught:
-        normalized_name(f"user:{label}")
+        normalized_name(f"user:{local_part}")
     assert caught.value.metadata == {"field": "name", **details}
 
 

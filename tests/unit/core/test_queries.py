@@ -11,5 +11,8 @@ from tests.support.registry_driver import RegistryDriver
 def test_the_unique_keys_of_all_names_are_read_together() -> None:
     view = RegistryDriver().view()
     watched = Mock(wraps=view, meta=view.meta)
-    assert sharing_keys(watched, {f"user:{label}": [(1, label)] for label in "abc"}) == []
+    assert (
+        sharing_keys(watched, {f"user:{local_part}": [(1, local_part)] for local_part in "abc"})
+        == []
+    )
     assert watched.get_many.call_count == 1

@@ -44,7 +44,7 @@ def test_every_line_of_the_confusables_makes_look_alikes() -> None:
 
 
 @pytest.mark.parametrize(
-    "labels",
+    "local_parts",
     (
         "paypal p\u0430yp\u0430l \u0440\u0430\u0443\u0440\u0430\u04c0",  # two Cyrillic letters; all
         "paypal \u0440\u0430\u0443\u0440\u04301 paypa1 paypaI paypa|",
@@ -72,13 +72,13 @@ def test_every_line_of_the_confusables_makes_look_alikes() -> None:
         "བཀྲ་ཤིས བཀྲ་ཤིས་",  # Tibetan, with a last tsheg
     ),
 )
-def test_look_alikes_have_one_skeleton(labels: str) -> None:
-    assert len({skeleton(label) for label in labels.split()}) == 1
+def test_look_alikes_have_one_skeleton(local_parts: str) -> None:
+    assert len({skeleton(local_part) for local_part in local_parts.split()}) == 1
 
 
-@pytest.mark.parametrize("labels", ("ដារា តារា", "ស្រី ស្រា", "ཀ་ར ཀར", "том tom", "Агоп Aron"))
-def test_names_that_readers_tell_apart_have_different_skeletons(labels: str) -> None:
-    first, second = labels.split()
+@pytest.mark.parametrize("local_parts", ("ដារា តារា", "ស្រី ស្រា", "ཀ་ར ཀར", "том tom", "Агоп Aron"))
+def test_names_that_readers_tell_apart_have_different_skeletons(local_parts: str) -> None:
+    first, second = local_parts.split()
     assert skeleton(first) != skeleton(second)
 
 

@@ -1,4 +1,4 @@
-"""namestore.policy.judge: whether a label may be registered, and what is kept of it."""
+"""namestore.policy.judge: whether a local part may be registered, and what is kept of it."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from namestore.policy.judge import Judge, Judged, PolicyRefusal
 USERS = Judge(Policy(profile=Profile.USERNAME, look_alikes=True, reserved_shipped=True))
 
 
-def _judged(judge: Judge, label: str) -> Judged:
-    judged = judge.judge(label)
+def _judged(judge: Judge, local_part: str) -> Judged:
+    judged = judge.judge(local_part)
     assert isinstance(judged, Judged)
     return judged
 
 
-def _refusal(policy: Policy, label: str) -> PolicyRefusal:
-    refusal = Judge(policy).judge(label)
+def _refusal(policy: Policy, local_part: str) -> PolicyRefusal:
+    refusal = Judge(policy).judge(local_part)
     assert isinstance(refusal, PolicyRefusal)
     return refusal
 
 
-def test_a_judgement_keeps_the_label_as_it_was_given() -> None:
+def test_a_judgement_keeps_the_local_part_as_it_was_given() -> None:
     assert Judge(Policy()).judge("zoe\u0301") == Judged("zoe\u0301", "zo\u00e9", None, (), None)
     wide = "\uff41lice"  # looks as its canonical form does
     assert _judged(USERS, wide) == Judged(wide, "alice", "alice", (), None)
@@ -52,7 +52,7 @@ def test_unique_keys_follow_the_policy(
 
 
 @pytest.mark.parametrize(
-    "labels",
+    "local_parts",
     (
         "paypal \u0440\u0430\u0443\u0440\u04301 paypa1",  # Cyrillic with a digit; a digit
         "paypal \u0440\u0430\u0443\u0440\u0430\u04c0",  # alike only as it is shown
@@ -68,15 +68,15 @@ def test_unique_keys_follow_the_policy(
         "bob B0B",
     ),
 )
-def test_look_alikes_share_a_key_and_are_different_names(labels: str) -> None:
-    first, *others = (_judged(USERS, label) for label in labels.split())
+def test_look_alikes_share_a_key_and_are_different_names(local_parts: str) -> None:
+    first, *others = (_judged(USERS, local_part) for local_part in local_parts.split())
     for other in others:
         assert first.canonical != other.canonical
         assert set(first.keys) & set(other.keys)
 
 
 @pytest.mark.parametrize(
-    ("label", "word"),
+    ("local_part", "word"),
     (
         ("admin", "admin"),
         ("Admin", "admin"),
@@ -110,8 +110,8 @@ def test_look_alikes_share_a_key_and_are_different_names(labels: str) -> None:
         ("bil\u00b7ling", "billing"),
     ),
 )
-def test_reserved_words_are_refused_with_the_word(label: str, word: str) -> None:
-    refusal = USERS.judge(label)
+def test_reserved_words_are_refused_with_the_word(local_part: str, word: str) -> None:
+    refusal = USERS.judge(local_part)
     assert isinstance(refusal, PolicyRefusal)
     assert (refusal.reason, refusal.word) == (PolicyReason.RESERVED_WORD, word)
     if word.startswith("*"):
@@ -133,9 +133,9 @@ def test_trailing_digits_are_not_read_as_letters() -> None:
     assert not set(_judged(USERS, "ALEX1").keys) & set(_judged(USERS, "alexi").keys)
 
 
-@pytest.mark.parametrize("label", ("alice.smith", "node.js", "st.peter", "d'arcy", "team7"))
-def test_the_built_in_words_allow_names_of_people_and_projects(label: str) -> None:
-    assert _judged(USERS, label).canonical == label
+@pytest.mark.parametrize("local_part", ("alice.smith", "node.js", "st.peter", "d'arcy", "team7"))
+def test_the_built_in_words_allow_names_of_people_and_projects(local_part: str) -> None:
+    assert _judged(USERS, local_part).canonical == local_part
 
 
 def test_lengths_are_those_of_the_canonical_form_in_code_points() -> None:
@@ -149,16 +149,16 @@ def test_lengths_are_those_of_the_canonical_form_in_code_points() -> None:
     assert isinstance(Judge(largest).judge("a" * 512), Judged)
 
 
-def test_an_oversized_label_is_refused_before_it_is_normalized() -> None:
+def test_an_oversized_local_part_is_refused_before_it_is_normalized() -> None:
     users = Judge(Policy(profile=Profile.USERNAME))
     wide = _judged(users, "\uff41" * 512)
     assert len(wide.original.encode()) == ORIGINAL_BYTES_MAX
     assert wide.canonical == "a" * 512
-    for label in ("\uff41" * 513, "a" * 2000, "\ud800" * 513):
-        assert _refusal(users.policy, label).reason is PolicyReason.TOO_LONG
+    for local_part in ("\uff41" * 513, "a" * 2000, "\ud800" * 513):
+        assert _refusal(users.policy, local_part).reason is PolicyReason.TOO_LONG
 
 
-def test_an_invisible_label_is_refused_if_look_alikes_are_checked() -> None:
+def test_an_invisible_local_part_is_refused_if_look_alikes_are_checked() -> None:
     assert _refusal(Policy(look_alikes=True), "\u200b\u2060").reason is PolicyReason.NOTHING_VISIBLE
     assert isinstance(Judge(Policy()).judge("\u200b"), Judged)
 

@@ -61,7 +61,7 @@ def _username_vectors() -> Iterator[dict[str, Any]]:
 
 # -- what each form refuses ----------------------------------------------------------------------
 
-# Labels without spaces, between spaces; or a list of them.
+# Local parts without spaces, between spaces; or a list of them.
 REFUSED: dict[tuple[Callable[[str], str], PolicyReason], str | list[str]] = {
     (canonical_exact, PolicyReason.FORBIDDEN_CHARACTER): ["a\nb", "a\x7f", "\ud800", "\u0378"],
     (canonical_exact, PolicyReason.TOO_LONG): "\u00e9" * 257,
@@ -89,20 +89,23 @@ SPACES = ["foo bar", " a", "a\u00a0b"]
 
 
 @pytest.mark.parametrize(
-    ("form", "label", "reason"),
+    ("form", "local_part", "reason"),
     [
-        (form, label, reason)
-        for (form, reason), labels in REFUSED.items()
-        for label in (labels.split(" ") if isinstance(labels, str) else labels)
+        (form, local_part, reason)
+        for (form, reason), local_parts in REFUSED.items()
+        for local_part in (local_parts.split(" ") if isinstance(local_parts, str) else local_parts)
     ]
-    + [(canonical_username, label, PolicyReason.FORBIDDEN_CHARACTER) for label in SPACES]
-    + [(PLAIN, label + "@x.org", PolicyReason.FORBIDDEN_CHARACTER) for label in SPACES[:2]],
+    + [(canonical_username, local_part, PolicyReason.FORBIDDEN_CHARACTER) for local_part in SPACES]
+    + [
+        (PLAIN, local_part + "@x.org", PolicyReason.FORBIDDEN_CHARACTER)
+        for local_part in SPACES[:2]
+    ],
 )
-def test_an_invalid_label_is_refused_with_a_reason(
-    form: Callable[[str], str], label: str, reason: PolicyReason
+def test_an_invalid_local_part_is_refused_with_a_reason(
+    form: Callable[[str], str], local_part: str, reason: PolicyReason
 ) -> None:
     with pytest.raises(InvalidName) as refused:
-        form(label)
+        form(local_part)
     assert _reason(refused) == reason
     assert refused.value.message.isprintable()
 
@@ -110,10 +113,12 @@ def test_an_invalid_label_is_refused_with_a_reason(
 # -- exact ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("label", ("Alice", "a b", "zoe\u0301", "\u212b", "a:b", "~", "\U0001f600"))
-def test_the_profile_exact_matches_having_no_policy(label: str) -> None:
+@pytest.mark.parametrize(
+    "local_part", ("Alice", "a b", "zoe\u0301", "\u212b", "a:b", "~", "\U0001f600")
+)
+def test_the_profile_exact_matches_having_no_policy(local_part: str) -> None:
     """A namespace with the profile `exact` has the names it had without a policy."""
-    assert f"x:{canonical_exact(label)}" == normalized_name(f"x:{label}")
+    assert f"x:{canonical_exact(local_part)}" == normalized_name(f"x:{local_part}")
 
 
 # -- slug ----------------------------------------------------------------------------------------
@@ -121,12 +126,12 @@ def test_the_profile_exact_matches_having_no_policy(label: str) -> None:
 
 def test_slug_lowercases_letters() -> None:
     """Nothing else of a slug is changed."""
-    for label in ["hello", "Hello-World", "a-1-b", "7", "2026-11-20"]:
-        assert canonical_slug(label) == label.lower()
+    for local_part in ["hello", "Hello-World", "a-1-b", "7", "2026-11-20"]:
+        assert canonical_slug(local_part) == local_part.lower()
 
 
 @pytest.mark.parametrize(
-    ("label", "reason", "said"),
+    ("local_part", "reason", "said"),
     (
         ("-a", PolicyReason.BAD_FORM, "a hyphen first"),
         ("a-", PolicyReason.BAD_FORM, "a hyphen last"),
@@ -142,12 +147,12 @@ def test_slug_lowercases_letters() -> None:
     ),
 )
 def test_slug_refuses_other_characters_and_gives_their_position(
-    label: str, reason: PolicyReason, said: str
+    local_part: str, reason: PolicyReason, said: str
 ) -> None:
     """It never drops accents or replaces spaces. Letters that lowercase to ASCII are refused
     too."""
     with pytest.raises(InvalidName) as refused:
-        canonical_slug(label)
+        canonical_slug(local_part)
     assert _reason(refused) == reason
     assert said in refused.value.message
 
@@ -156,7 +161,7 @@ def test_slug_refuses_other_characters_and_gives_their_position(
 
 
 @pytest.mark.parametrize(
-    ("labels", "canonical"),
+    ("local_parts", "canonical"),
     (
         # RFC 8265, 3.5, table 1: what a username may be.
         ("juliet@example.com", "juliet@example.com"),
@@ -170,57 +175,57 @@ def test_slug_refuses_other_characters_and_gives_their_position(
         ("a!#$%&'()*+,-./:;<=>?@[]^_`{|}~", "a!#$%&'()*+,-./:;<=>?@[]^_`{|}~"),
     ),
 )
-def test_username_has_the_canonical_form_of_rfc_8265(labels: str, canonical: str) -> None:
-    assert {canonical_username(label) for label in labels.split()} == {canonical}
+def test_username_has_the_canonical_form_of_rfc_8265(local_parts: str, canonical: str) -> None:
+    assert {canonical_username(local_part) for local_part in local_parts.split()} == {canonical}
 
 
 def test_the_ascii_fast_path_agrees_with_the_precis_library() -> None:
     precis = precis_i18n.get_profile("UsernameCaseMapped")
     for char in map(chr, range(128)):
-        for label in (char, f"a{char}", f"{char}B", f"1{char}{char}z"):
+        for local_part in (char, f"a{char}", f"{char}B", f"1{char}{char}z"):
             try:
-                expected = precis.enforce(label)
+                expected = precis.enforce(local_part)
             except UnicodeEncodeError:
                 with pytest.raises(InvalidName):
-                    canonical_username(label)
+                    canonical_username(local_part)
             else:
-                assert canonical_username(label) == expected
+                assert canonical_username(local_part) == expected
 
 
 def test_username_agrees_with_the_vectors_of_the_precis_library() -> None:
     count = 0
     for entry in _username_vectors():
-        label = entry["input"]
+        local_part = entry["input"]
         expected = entry["output"]
-        if not label:
+        if not local_part:
             continue
         if (
-            plain_letters(label) != label
+            plain_letters(local_part) != local_part
         ):  # Unicode's default case mapping leaves a dot that is not seen
             continue
         if expected is not None and _is_readable(expected):
-            assert canonical_username(label) == expected
+            assert canonical_username(local_part) == expected
         else:
             with pytest.raises(InvalidName):
-                canonical_username(label)
+                canonical_username(local_part)
         count += 1
     assert count > 250
 
 
-def _steps(form: Callable[[str], str], label: str) -> int:
-    """Counts the calls of functions for a label. Unlike time, they do not depend on the machine."""
+def _steps(form: Callable[[str], str], local_part: str) -> int:
+    """Counts the function calls for a name. Unlike time, they do not depend on the machine."""
     events: list[str] = []
     sys.setprofile(lambda frame, event, argument: events.append(event))
     try:
         with suppress(InvalidName):
-            form(label)
+            form(local_part)
     finally:
         sys.setprofile(None)
     return len(events)
 
 
 @pytest.mark.parametrize(
-    ("form", "label"),
+    ("form", "local_part"),
     (
         (canonical_username, lambda n: "\u30fb" * n + "\u4e00"),
         (canonical_username, lambda n: "\u0627" + "\u0660\u0661" * n),
@@ -229,12 +234,12 @@ def _steps(form: Callable[[str], str], label: str) -> int:
         (skeleton, lambda n: "i" + _BELOW[: n // 5] + "\u0307" * n),
     ),
 )
-def test_work_is_linear_in_the_length_of_a_label(
-    form: Callable[[str], str], label: Callable[[int], str]
+def test_work_is_linear_in_the_length_of_a_local_part(
+    form: Callable[[str], str], local_part: Callable[[int], str]
 ) -> None:
-    """Some rules would examine the whole label again for each of its characters."""
-    _steps(form, label(5))  # loads the tables
-    assert _steps(form, label(200)) < 2.2 * _steps(form, label(100))
+    """Some rules would examine the whole local part again for each of its characters."""
+    _steps(form, local_part(5))  # loads the tables
+    assert _steps(form, local_part(200)) < 2.2 * _steps(form, local_part(100))
 
 
 def test_username_allows_one_script_or_latin_with_east_asian_scripts() -> None:
@@ -245,12 +250,12 @@ def test_username_allows_one_script_or_latin_with_east_asian_scripts() -> None:
     with_latin = (
         "\u6f22\u5b57kana nihongo\u65e5\u672c\u30ab\u30ca seoul\uc11c\uc6b8 \u6f22\u3105bpmf"
     )
-    for label in (*alone.split(), *with_latin.split()):
-        assert canonical_username(label) == unicodedata.normalize("NFC", label)
+    for local_part in (*alone.split(), *with_latin.split()):
+        assert canonical_username(local_part) == unicodedata.normalize("NFC", local_part)
 
 
 @pytest.mark.parametrize(
-    ("label", "said"),
+    ("local_part", "said"),
     (
         ("p\u0430ypal", "Latin with Cyrillic: U+0430 (CYRILLIC SMALL LETTER A) at position 2"),
         ("\u0430dmin", "Cyrillic with Latin: 'd' at position 2"),
@@ -261,16 +266,16 @@ def test_username_allows_one_script_or_latin_with_east_asian_scripts() -> None:
         ("1\u0430b", "Cyrillic with Latin: 'b' at position 3"),
     ),
 )
-def test_username_does_not_mix_other_scripts(label: str, said: str) -> None:
+def test_username_does_not_mix_other_scripts(local_part: str, said: str) -> None:
     """A letter of another script inside a word is how most impersonations are made."""
     with pytest.raises(InvalidName) as refused:
-        canonical_username(label)
+        canonical_username(local_part)
     assert _reason(refused) == PolicyReason.MIXED_SCRIPTS
     assert said in refused.value.message
 
 
 @pytest.mark.parametrize(
-    ("label", "canonical"),
+    ("local_part", "canonical"),
     (
         ("\u0130smail", "ismail"),  # Turkish
         ("I\u0307smail", "ismail"),
@@ -288,13 +293,13 @@ def test_username_does_not_mix_other_scripts(label: str, said: str) -> None:
     ),
 )
 def test_special_capital_letters_map_to_their_expected_lower_case(
-    label: str, canonical: str
+    local_part: str, canonical: str
 ) -> None:
-    assert canonical_username(label) == canonical
+    assert canonical_username(local_part) == canonical
 
 
 @pytest.mark.parametrize(
-    ("label", "said"),
+    ("local_part", "said"),
     (
         ("admi\u0307n", "U+0307 (COMBINING DOT ABOVE), which is invisible"),
         ("i\u0307lker", "is invisible"),
@@ -312,16 +317,16 @@ def test_special_capital_letters_map_to_their_expected_lower_case(
         ("\u09151\u0968", "digits of two scripts"),
     ),
 )
-def test_username_refuses_invisible_marks(label: str, said: str) -> None:
+def test_username_refuses_invisible_marks(local_part: str, said: str) -> None:
     """See UTS #39, sections 5.3 and 5.4."""
     with pytest.raises(InvalidName) as refused:
-        canonical_username(label)
+        canonical_username(local_part)
     assert said in refused.value.message
     assert refused.value.message.isprintable()
 
 
 @pytest.mark.parametrize(
-    "label",
+    "local_part",
     (
         "nguy\u1ec5n",  # Vietnamese, two marks on a letter
         "\u0e17\u0e35\u0e48\u0e19\u0e35\u0e48",  # Thai
@@ -337,15 +342,15 @@ def test_username_refuses_invisible_marks(label: str, said: str) -> None:
         "\u0967\u0968",  # two Hindi digits
     ),
 )
-def test_marks_of_real_languages_are_accepted(label: str) -> None:
-    assert canonical_username(label) == unicodedata.normalize("NFC", label)
+def test_marks_of_real_languages_are_accepted(local_part: str) -> None:
+    assert canonical_username(local_part) == unicodedata.normalize("NFC", local_part)
 
 
 # -- email ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("label", "canonical"),
+    ("local_part", "canonical"),
     (
         ("ann@example.org", "ann@example.org"),
         ("Ann.B@Example.ORG", "ann.b@example.org"),
@@ -368,13 +373,15 @@ def test_marks_of_real_languages_are_accepted(label: str) -> None:
         (f"{'a' * 64}@x.org", f"{'a' * 64}@x.org"),
     ),
 )
-def test_an_address_is_lowercased_and_its_domain_is_decoded(label: str, canonical: str) -> None:
-    assert PLAIN(label) == canonical
+def test_an_address_is_lowercased_and_its_domain_is_decoded(
+    local_part: str, canonical: str
+) -> None:
+    assert PLAIN(local_part) == canonical
     assert PLAIN(canonical) == canonical
 
 
 @pytest.mark.parametrize(
-    ("rules", "label", "canonical"),
+    ("rules", "local_part", "canonical"),
     (
         ({"tag": ("Example.org",)}, "ann+news+x@EXAMPLE.org", "ann@example.org"),
         (
@@ -404,7 +411,7 @@ def test_an_address_is_lowercased_and_its_domain_is_decoded(label: str, canonica
     ),
 )
 def test_tags_and_dots_are_dropped_only_at_configured_domains(
-    rules: dict[str, tuple[str, ...]], label: str, canonical: str | None
+    rules: dict[str, tuple[str, ...]], local_part: str, canonical: str | None
 ) -> None:
     fields = {
         "email_domain_aliases" if name == "aliases" else f"email_{name}_domains": domains
@@ -413,9 +420,9 @@ def test_tags_and_dots_are_dropped_only_at_configured_domains(
     form = email_form(Policy(Profile.EMAIL, **fields))  # type: ignore[arg-type]
     if canonical is None:
         with pytest.raises(InvalidName):
-            form(label)
+            form(local_part)
     else:
-        assert form(label) == form(canonical) == canonical
+        assert form(local_part) == form(canonical) == canonical
 
 
 @pytest.mark.parametrize("field", EMAIL_FIELDS)

@@ -1,4 +1,4 @@
-"""namestore.policy.reserved: which labels are, or look like, words nobody may register."""
+"""namestore.policy.reserved: which local parts are, or look like, words nobody may register."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from namestore.policy.reserved import (
 )
 
 
-def _find(word: str, label: str, squeezes: bool = False) -> Hit | None:
-    return Reserved([word], squeezes).find(label, label)
+def _find(word: str, local_part: str, squeezes: bool = False) -> Hit | None:
+    return Reserved([word], squeezes).find(local_part, local_part)
 
 
-def _meet(reserved: Reserved, label: str) -> Hit | None:
-    return reserved.find(label, label)
+def _meet(reserved: Reserved, local_part: str) -> Hit | None:
+    return reserved.find(local_part, local_part)
 
 
 # Word: what it is met by, what looks like it, and what it is not met by.
@@ -55,23 +55,23 @@ MET = {
 @pytest.mark.parametrize("word", tuple(MET))
 def test_a_word_matches_its_wildcards_and_look_alikes(word: str) -> None:
     """Case is ignored. `*` matches any characters, and `?` matches one."""
-    same, alike, others = (labels.split() for labels in MET[word])
-    assert {_find(word, label) for label in same} == {Hit(word, looks_only=False)}
-    assert {_find(word, label) for label in alike} <= {Hit(word, looks_only=True)}
-    assert {_find(word, label) for label in others} <= {None}
+    same, alike, others = (local_parts.split() for local_parts in MET[word])
+    assert {_find(word, local_part) for local_part in same} == {Hit(word, looks_only=False)}
+    assert {_find(word, local_part) for local_part in alike} <= {Hit(word, looks_only=True)}
+    assert {_find(word, local_part) for local_part in others} <= {None}
 
 
 @pytest.mark.parametrize(
-    ("word", "label"),
+    ("word", "local_part"),
     (("*n", "adam"), ("r*", "mike"), ("??", "m"), ("?n", "m"), ("a?n", "am"), ("*r?", "am")),
 )
-def test_a_wildcard_matches_whole_characters(word: str, label: str) -> None:
+def test_a_wildcard_matches_whole_characters(word: str, local_part: str) -> None:
     """An m looks like rn as a whole: no part of it looks like n."""
-    assert _find(word, label) is None
+    assert _find(word, local_part) is None
 
 
 @pytest.mark.parametrize(
-    ("word", "label", "hit"),
+    ("word", "local_part", "hit"),
     (
         ("admin", "ad-min", True),
         ("admin", "ad_m.in", True),
@@ -84,8 +84,8 @@ def test_a_wildcard_matches_whole_characters(word: str, label: str) -> None:
         ("??", "a-bc", False),
     ),
 )
-def test_words_are_squeezed_where_labels_are(word: str, label: str, hit: bool) -> None:
-    assert bool(_find(word, label, squeezes=True)) == hit
+def test_words_are_squeezed_where_local_parts_are(word: str, local_part: str, hit: bool) -> None:
+    assert bool(_find(word, local_part, squeezes=True)) == hit
     assert _find("admin*", "ad-min", squeezes=False) is None
 
 
@@ -117,7 +117,7 @@ def test_words_are_not_regular_expressions() -> None:
 
 
 @pytest.mark.parametrize(
-    ("form", "labels"),
+    ("form", "local_parts"),
     (
         (fold, "Alice ALICE alice"),
         (fold, "stra\u00dfe STRASSE"),
@@ -129,9 +129,9 @@ def test_words_are_not_regular_expressions() -> None:
     ),
 )
 def test_folding_ignores_case_and_squeezing_ignores_punctuation(
-    form: Callable[[str], str], labels: str
+    form: Callable[[str], str], local_parts: str
 ) -> None:
-    assert len({form(label) for label in labels.split()}) == 1
+    assert len({form(local_part) for local_part in local_parts.split()}) == 1
 
 
 def test_words_are_read_one_per_line() -> None:

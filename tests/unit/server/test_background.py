@@ -56,10 +56,10 @@ class House:
         self.now += seconds
         self.fake.registry.clock_ms += round(seconds * 1000)
 
-    def reserve(self, *labels: str, seconds: float = 60.0) -> None:
+    def reserve(self, *local_parts: str, seconds: float = 60.0) -> None:
         ttl_ms = round(seconds * 1000)
-        for label in labels:
-            command = register(f"r-{label}", f"user:{label}", ttl_ms=ttl_ms)
+        for local_part in local_parts:
+            command = register(f"r-{local_part}", f"user:{local_part}", ttl_ms=ttl_ms)
             self.fake.registry.decide(command)
 
     def put(self, policy: Policy = USERNAME) -> int:

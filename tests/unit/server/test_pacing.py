@@ -38,9 +38,9 @@ async def test_the_calls_of_a_session_leave_room_in_each_turn(
     """Traced look-ups are single calls. Each takes a millisecond here, and they share barriers."""
     turn, by_turn = 0, Counter[int]()
 
-    def canonical(_: Judge, label: str) -> str:
+    def canonical(_: Judge, local_part: str) -> str:
         by_turn[turn] += 1
-        return label
+        return local_part
 
     monkeypatch.setattr(Judge, "canonical", canonical)
     lookups = pb.SessionRequest.Lookups(ids=range(600), names=["user:a"] * 600)
@@ -81,7 +81,7 @@ async def test_a_paced_task_keeps_its_errors_and_timeouts() -> None:
 
 
 @pytest.mark.parametrize(
-    ("label", "count", "is_on_loop"),
+    ("local_part", "count", "is_on_loop"),
     (
         ("a" * 20, 128, True),
         ("\u00e9", 1, True),
@@ -89,8 +89,8 @@ async def test_a_paced_task_keeps_its_errors_and_timeouts() -> None:
         ("\u4e00" * 160, 8, False),
     ),
 )
-async def test_long_labels_are_examined_in_a_thread(
-    governed: Node, monkeypatch: pytest.MonkeyPatch, label: str, count: int, is_on_loop: bool
+async def test_long_local_parts_are_examined_in_a_thread(
+    governed: Node, monkeypatch: pytest.MonkeyPatch, local_part: str, count: int, is_on_loop: bool
 ) -> None:
     threads = set()
 
@@ -99,7 +99,7 @@ async def test_long_labels_are_examined_in_a_thread(
         return text
 
     monkeypatch.setattr(Judge, "canonical", canonical)
-    names = [f"user:{label}{number}" for number in range(count)]
+    names = [f"user:{local_part}{number}" for number in range(count)]
     await governed.lookup_many(pb.LookupManyRequest(names=names), WAIT)
     await governed.register_many(pb.RegisterManyRequest(names=names), WAIT)
     assert {each is threading.current_thread() for each in threads} == {is_on_loop}
@@ -127,15 +127,15 @@ async def test_a_slow_batch_delays_no_ascii_and_ends_with_its_caller(
 ) -> None:
     began, going_on, examined = threading.Event(), threading.Event(), list[str]()
 
-    def canonical(_: Judge, label: str) -> str:
-        if not label.isascii():
-            examined.append(label)
+    def canonical(_: Judge, local_part: str) -> str:
+        if not local_part.isascii():
+            examined.append(local_part)
             began.set()
             going_on.wait(WAIT)
-        return label
+        return local_part
 
-    def look_up(label: str, timeout: float) -> Any:
-        request = pb.LookupManyRequest(names=[f"user:{label}"] * 200)
+    def look_up(local_part: str, timeout: float) -> Any:
+        request = pb.LookupManyRequest(names=[f"user:{local_part}"] * 200)
         return asyncio.ensure_future(governed.lookup_many(request, timeout))
 
     monkeypatch.setattr(Judge, "canonical", canonical)

@@ -33,8 +33,8 @@ policy = encode_policy(Policy(profile=Profile[sys.argv[1]], look_alikes=True))
 judge = policy_check.compiled(policy)
 print(f"made: {len(read)}")
 del read[:]
-for label in ("alice", "Zo\\u00e9", "zo\\u00e9@ex\\u00e4mple.org", "\\u0430lice", "a-b"):
-    judge.judge(label)
+for local_part in ("alice", "Zo\\u00e9", "zo\\u00e9@ex\\u00e4mple.org", "\\u0430lice", "a-b"):
+    judge.judge(local_part)
 print(f"judged: {len(read)}, is kept: {policy_check.cached(policy) is judge}")
 """
 USERNAME = encode_policy(Policy(profile=Profile.USERNAME, look_alikes=True, reserved_shipped=True))
@@ -105,13 +105,13 @@ async def test_a_call_is_weighed_by_all_of_its_names(
 ) -> None:
     """One long name is enough to move the check of all names off the event loop."""
     await node.register(pb.RegisterRequest(name="user:a"), WAIT)
-    threads, check_label = set(), policy_check.check_label
+    threads, check_local_part = set(), policy_check.check_local_part
 
     def noted(*arguments: Any, **options: Any) -> Any:
         threads.add(threading.get_ident())
-        return check_label(*arguments, **options)
+        return check_local_part(*arguments, **options)
 
-    monkeypatch.setattr(policy_check, "check_label", noted)
+    monkeypatch.setattr(policy_check, "check_local_part", noted)
     await getattr(node, call)(request_, WAIT)
     assert threads
     assert threading.get_ident() not in threads

@@ -32,8 +32,10 @@ def put(policy: ns.Policy = USERNAME, **fields: Any) -> ns.PutNamespaceRequest:
     return ns.PutNamespaceRequest(namespace=ns.Namespace(name="user", policy=policy), **fields)
 
 
-def fill(fake: FakeEngine, labels: Sequence[str]) -> None:
-    commands = [register(f"fill-{label}"[:20], f"user:{label}") for label in labels]
+def fill(fake: FakeEngine, local_parts: Sequence[str]) -> None:
+    commands = [
+        register(f"fill-{local_part}"[:20], f"user:{local_part}") for local_part in local_parts
+    ]
     for start in range(0, len(commands), 500):
         fake.registry.apply(*commands[start : start + 500])
 
@@ -115,8 +117,8 @@ async def test_a_policy_is_applied_to_every_name(node: Node, fake: FakeEngine) -
     ]
     assert sum(sizes) == count
     assert max(sizes) <= policy_rollout.STEP_NAMES_MAX
-    for label in ("n00001", f"n{count - 1:04}1"):
-        refused = await node.register(pb.RegisterRequest(name=f"user:{label}"), WAIT)
+    for local_part in ("n00001", f"n{count - 1:04}1"):
+        refused = await node.register(pb.RegisterRequest(name=f"user:{local_part}"), WAIT)
         assert refused.refusal == records_pb2.CONFUSABLE
 
 
@@ -148,7 +150,7 @@ async def test_a_pending_policy_is_reported_as_pending(node: Node, fake: FakeEng
 
 
 @pytest.mark.parametrize(
-    ("old", "label", "names", "kind"),
+    ("old", "local_part", "names", "kind"),
     (
         (GROWS, "Bea", ("user:Bea", "user:bea"), ns.PolicyConflict.MOVED),
         ("Bea", "bea", ("user:Bea", "user:bea"), ns.PolicyConflict.EQUAL),
@@ -156,10 +158,10 @@ async def test_a_pending_policy_is_reported_as_pending(node: Node, fake: FakeEng
     ),
 )
 async def test_a_conflicting_name_registered_after_the_check_drops_the_policy(
-    node: Node, fake: FakeEngine, old: str, label: str, names: Any, kind: int
+    node: Node, fake: FakeEngine, old: str, local_part: str, names: Any, kind: int
 ) -> None:
     fill(fake, [old])
-    fake.before = lambda: fill(fake, [label])
+    fake.before = lambda: fill(fake, [local_part])
     answer = await node.put_namespace(put(), WAIT)
     assert not answer.accepted
     assert [(item.name, item.other, item.kind) for item in answer.conflicts] == [(*names, kind)]

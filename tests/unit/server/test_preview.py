@@ -97,7 +97,7 @@ async def test_a_check_hides_holders_and_names_outside_the_rights(
     assert (check.refusal, check.in_way) == (records_pb2.EXCLUDED, "")
 
 
-async def test_a_policy_is_tried_on_labels(node: Node) -> None:
+async def test_a_policy_is_tried_on_local_parts(node: Node) -> None:
     policy = namespaces_pb2.Policy(profile=namespaces_pb2.Policy.SLUG, look_alikes=True)
     space = namespaces_pb2.Namespace(name="post", policy=policy)
     findings = await node.preview_policy(PolicyTrial(space, ("hello", "he11o", "a b", "x")), 5.0)

@@ -697,8 +697,8 @@ async def test_a_caller_may_be_bound_to_one_owner(node: Node) -> None:
 async def test_a_bound_caller_lists_its_own_names_and_learns_no_other(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for label, owner in zip("abcdef", ("ann", "bob", "ann", "bob", "bob", "bob"), strict=True):
-        await node.register(pb.RegisterRequest(name=f"user:{label}", owner=owner), 5)
+    for local_part, owner in zip("abcdef", ("ann", "bob", "ann", "bob", "bob", "bob"), strict=True):
+        await node.register(pb.RegisterRequest(name=f"user:{local_part}", owner=owner), 5)
     ann = guarded(node, "register:user:", owner="ann")
     request = pb.ListRequest(prefix="user:", owner="ann", page_size=1)
     first = await ann.list(request, 5)
@@ -802,7 +802,7 @@ def test_changes_of_the_file_apply_or_cause_a_warning(tmp_path: Path) -> None:
         asyncio.run(callers.identify(Context("anonymous")))
 
 
-async def test_labels_are_examined_only_where_they_decide_a_right() -> None:
+async def test_local_parts_are_examined_only_where_they_decide_a_right() -> None:
     """That is expensive, and the namespace decides for all other names."""
     node: Any = SimpleNamespace(stored_names=AsyncMock(return_value=["post:2026-a"]))
     request = pb.LookupManyRequest(names=["page:a", "post:2026-A", "user:a"])

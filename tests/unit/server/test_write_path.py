@@ -338,8 +338,8 @@ async def test_a_small_write_never_waits_for_the_slow_checks_of_another_caller(
         names = [f"post:{letter * length}{number}" for number in range(count)]
         return node.register_many(pb.RegisterManyRequest(names=names), WAIT, "forum")
 
-    def sign_up(label: str) -> Any:
-        return node.register(wish(f"user:{label}", label), WAIT, "site")
+    def sign_up(local_part: str) -> Any:
+        return node.register(wish(f"user:{local_part}", local_part), WAIT, "site")
 
     monkeypatch.setattr(policy_check, "check", slow_check)
     sizes = product("e\u00e9", (32, 500), range(4))
@@ -382,8 +382,10 @@ async def test_a_settle_needs_no_thread_under_a_policy(
 async def test_a_batch_stays_one_command_whatever_its_names(node: Node, fake: FakeEngine) -> None:
     govern(fake, USERNAME)
     await node.register(wish("user:taken"), WAIT)
-    labels = ["Ann", "taken", "admin", "Zo\u00eb", "two words", "bob", "ANN", "b0b"]
-    batch = pb.RegisterManyRequest(names=[f"user:{each}" for each in labels], short_answer=True)
+    local_parts = ["Ann", "taken", "admin", "Zo\u00eb", "two words", "bob", "ANN", "b0b"]
+    batch = pb.RegisterManyRequest(
+        names=[f"user:{each}" for each in local_parts], short_answer=True
+    )
     answer = await node.register_many(batch, WAIT)
     assert [list(map(names_asked, each)) for each in fake.calls.proposals] == [[1], [6]]
     assert answer.granted.names == ["user:ann", "user:zo\u00eb", "user:bob", "user:b0b"]
@@ -408,8 +410,8 @@ async def test_the_barrier_for_a_refusal_does_not_wait_for_the_proposal(
     call.cancel()
 
 
-def candidates(*labels: str) -> pb.RegisterManyRequest:
-    names = [f"user:{label}" for label in labels]
+def candidates(*local_parts: str) -> pb.RegisterManyRequest:
+    names = [f"user:{local_part}" for local_part in local_parts]
     return pb.RegisterManyRequest(
         names=names, request_id=b"first", mode=pb.RegisterManyRequest.FIRST
     )

@@ -5,7 +5,7 @@ import { ConfigError } from "../errors.js";
 /** A policy as the HTTP API takes it, with only these settings. */
 export interface TestPolicy {
   preset: "username" | "slug" | "email";
-  /** Each name has a scope and a slash before its label. */
+  /** Each name has a scope and a slash before its local part. */
   scoped?: boolean;
 }
 
@@ -23,7 +23,7 @@ export interface Spelled {
   isMalformed?: boolean;
 }
 
-const LABEL_BYTES_MAX = 512;
+const LOCAL_PART_BYTES_MAX = 512;
 
 // `override` passes `start`, but not `pattern`.
 const PRESETS = {
@@ -66,23 +66,23 @@ export function checkedPolicies(given: Record<string, TestPolicy>): Policies {
 export function spell(policies: Policies, displayName: string): Spelled {
   const text = displayName.normalize("NFC");
   const [, namespace = "", rest = ""] = /^([a-z][a-z0-9-]{0,31}):(.*)$/s.exec(text) ?? [];
-  const isTooLong = new TextEncoder().encode(rest).length > LABEL_BYTES_MAX;
+  const isTooLong = new TextEncoder().encode(rest).length > LOCAL_PART_BYTES_MAX;
   if (!rest || isTooLong || /[\p{Cc}\p{Cs}\p{Cn}]/u.test(rest)) {
-    const finding = `a name is a namespace, a colon, and 1 to ${LABEL_BYTES_MAX} bytes of text`;
+    const finding = `a name is a namespace, a colon, and 1 to ${LOCAL_PART_BYTES_MAX} bytes of text`;
     return { name: text, displayName, finding, isMalformed: true };
   }
   const policy = policies.get(namespace);
   if (!policy) return { name: text, displayName };
   const scope = policy.scoped ? rest.slice(0, rest.indexOf("/") + 1) : "";
-  const label = rest.slice(scope.length).toLowerCase();
-  const name = `${namespace}:${scope}${label}`;
+  const localPart = rest.slice(scope.length).toLowerCase();
+  const name = `${namespace}:${scope}${localPart}`;
   if (policy.scoped && scope.length < 2) {
     return { name, displayName, finding: "write a scope and a slash before the name" };
   }
   const { start, pattern, rule } = PRESETS[policy.preset];
   // Wide characters count twice towards the least length.
-  const wide = label.length === 2 ? label.replace(/[\u2e80-\ud7a3]/g, "$&$&") : label;
+  const wide = localPart.length === 2 ? localPart.replace(/[\u2e80-\ud7a3]/g, "$&$&") : localPart;
   const fits = pattern.test(wide);
-  const finding = fits && start.test(label) ? undefined : rule;
+  const finding = fits && start.test(localPart) ? undefined : rule;
   return { name, displayName, finding, canOverride: fits };
 }
