@@ -46,9 +46,10 @@ from msgspec import MsgspecError
 from msgspec.msgpack import Decoder
 
 from namestore.backup.objects import ObjectStore
+from namestore.core.errors import DiskDamaged
 from namestore.core.integrity import Row
 from namestore.core.values import StateMeta, decode_meta, encode, encode_meta
-from namestore.errors import DiskDamaged, InvariantViolation
+from namestore.errors import InvariantViolation
 from namestore.storage.interfaces import LogEntry
 
 ARCHIVE_FORMAT = 1

@@ -19,7 +19,8 @@ from urllib.parse import urlsplit
 from obstore.exceptions import BaseError
 from obstore.store import AzureStore, from_url
 
-from namestore.errors import ConfigError, DiskDamaged, NamestoreError, Unavailable
+from namestore.core.errors import DiskDamaged
+from namestore.errors import ConfigError, NamestoreError, Unavailable
 
 # Limit retries of failed requests. The library's default is three minutes.
 _RETRY: Any = {"max_retries": 5, "retry_timeout": timedelta(seconds=20)}

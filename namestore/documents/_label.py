@@ -11,6 +11,7 @@ from namestore.claims import check_database
 from namestore.client import async_client, sync_client
 from namestore.client.databases import Database
 from namestore.client.values import NamespaceState
+from namestore.documents._errors import WrongCollection
 from namestore.documents._fields import NameField
 from namestore.documents._store import resolved
 
@@ -59,7 +60,7 @@ class CollectionLabel:
             other = error.metadata.get("database")
             if error.metadata.get("field") != "owner_prefix" or not other:
                 raise
-            raise errors.WrongCollection(
+            raise WrongCollection(
                 f"this collection has its names under the database {other!r}, not "
                 f"{self.database!r}; pass database={other!r}, because that name cannot change"
             ) from error

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 
 from namestore._logs import get_logger
-from namestore.errors import DiskDamaged
+from namestore.core.errors import DiskDamaged
 from namestore.raft.settings import RaftSettings
 
 # For the log and for the state, on average: each file is read at once, and a pause follows.

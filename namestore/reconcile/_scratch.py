@@ -46,7 +46,7 @@ Queue = Literal["new", "ask", "add", "busy"]
 
 
 class AdoptionAnswer(NamedTuple):
-    """What the registry does, or would do, with a row. See `namestore.Adoption`."""
+    """What the registry does, or would do, with a row. See `namestore.admin.Adoption`."""
 
     outcome: str
     stored: str

@@ -10,7 +10,8 @@ import errno
 import traceback
 from pathlib import Path
 
-from namestore.errors import DiskDamaged, DiskFailed, StateDiverged, StorageError
+from namestore.core.errors import DiskDamaged, DiskFailed, StateDiverged
+from namestore.errors import StorageError
 
 REMEDY = (
     "If the disk is not faulty, rebuild this node from the rest of the cluster: "

@@ -37,8 +37,9 @@ from rocksdict import (
 from rocksdict import Checkpoint as RocksdictCheckpoint
 
 from namestore._needs.unix import open_files_limit
+from namestore.core.errors import DiskDamaged, DiskFailed
 from namestore.core.keys import META_KEY
-from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
+from namestore.errors import NamestoreError
 from namestore.storage.errors import damaged, failed, unusable
 from namestore.storage.files import read_back, write_atomically
 

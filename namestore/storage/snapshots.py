@@ -9,8 +9,9 @@ import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from namestore.core.errors import DiskFailed
 from namestore.core.values import StateMeta, encode
-from namestore.errors import DiskFailed, InvariantViolation
+from namestore.errors import InvariantViolation
 from namestore.storage.errors import failed, unusable
 from namestore.storage.files import sync_descriptor
 from namestore.storage.interfaces import CheckpointFile

@@ -34,15 +34,10 @@ from namestore._needs import node_packages  # noqa: F401
 from rocksdict import Rdict, Snapshot
 
 from namestore._logs import get_logger
+from namestore.core.errors import DiskDamaged, DiskFailed
 from namestore.core.keys import META_KEY, OUTCOME_PREFIX
 from namestore.core.values import StateMeta, decode_meta
-from namestore.errors import (
-    DiskDamaged,
-    DiskFailed,
-    InvariantViolation,
-    Overloaded,
-    StorageError,
-)
+from namestore.errors import InvariantViolation, Overloaded, StorageError
 from namestore.storage import rocksdb
 from namestore.storage.errors import damaged, failed, newer_format, release_frames, unusable
 from namestore.storage.file_checksums import FileChecksums

@@ -19,7 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn, Self
 
-from namestore.errors import DiskFailed, InvariantViolation, StorageError
+from namestore.core.errors import DiskFailed
+from namestore.errors import InvariantViolation, StorageError
 from namestore.storage.errors import damaged, failed, unusable
 from namestore.storage.files import DirectoryFiles, WalFiles
 from namestore.storage.interfaces import LogEntry

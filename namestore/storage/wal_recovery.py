@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from namestore._logs import get_logger
-from namestore.errors import DiskDamaged
+from namestore.core.errors import DiskDamaged
 from namestore.storage.errors import damaged, newer_format, unusable
 from namestore.storage.files import DirectoryFiles, WalFiles, creating_directory
 from namestore.storage.wal_format import (

@@ -14,7 +14,7 @@ import pytest
 
 from namestore import NameStore
 from namestore._config import dev_config
-from namestore.errors import DiskDamaged, MemberRemoved
+from namestore.core.errors import DiskDamaged, MemberRemoved
 from namestore.raft.node import open_engine
 from namestore.server.process import ServerProcess
 from namestore.server.systemd import Systemd

@@ -20,6 +20,7 @@ from namestore import NameStore, embedded, errors
 from namestore.client.async_client import NameStore as AsyncNameStore
 from namestore.client.connection import Failure, NoAnswer, Silence
 from namestore.client.local import LocalNetwork
+from namestore.core.errors import DiskDamaged, DiskFailed
 from namestore.rpc.methods import SESSION, STATUS, Method
 from namestore.storage.wal import Wal
 from namestore.v1.cluster_pb2 import StatusRequest, StatusResponse
@@ -70,7 +71,7 @@ def test_a_full_disk_stops_the_registry_but_not_the_process(
     assert store.register("user:alice", "me")
     with monkeypatch.context() as disk:
         disk.setattr(Wal, "sync", full)
-        with pytest.raises((errors.DiskFailed, errors.OutcomeUnknown)):
+        with pytest.raises((DiskFailed, errors.OutcomeUnknown)):
             store.register("user:bob", "me")
     store.close()
     with embedded.open(tmp_path) as store:
@@ -96,7 +97,7 @@ def test_a_damaged_registry_can_be_replaced_by_a_copy(tmp_path: Path, reader: st
         "export": lambda: list(store.export("user:")),
     }
     with embedded.open(home) as store:
-        with pytest.raises(errors.DiskDamaged, match="--restore"):
+        with pytest.raises(DiskDamaged, match="--restore"):
             calls[reader]()
         eventually(lambda: _has_ended(store), "the registry ends")
     shutil.rmtree(home)
@@ -109,7 +110,7 @@ def _has_ended(store: NameStore) -> bool:
     """Nothing is answered any more, as what was read is wrong for all."""
     try:
         assert "user:none" not in store
-    except errors.DiskDamaged:
+    except DiskDamaged:
         return True
     return False
 
@@ -293,8 +294,8 @@ def test_a_stuck_node_does_not_block_its_caller(store: NameStore) -> None:
 
 
 def test_a_stopped_node_reports_why(store: NameStore, network: LocalNetwork) -> None:
-    network.fail(errors.DiskFailed("the disk is full"))
-    with pytest.raises(errors.DiskFailed, match="the disk is full"):
+    network.fail(DiskFailed("the disk is full"))
+    with pytest.raises(DiskFailed, match="the disk is full"):
         store.lookup("user:alice")
 
 

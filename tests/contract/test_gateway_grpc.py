@@ -19,6 +19,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from namestore import errors
 from namestore._config import LimitsConfig, dev_config
 from namestore._engine import PeerInfo
+from namestore.core.errors import DiskFailed, MemberRemoved
 from namestore.errors import NamestoreError
 from namestore.localcluster.process import free_ports
 from namestore.rpc.methods import BY_NAME
@@ -239,8 +240,8 @@ async def test_a_second_signal_ends_the_process_at_once(running: RunningNode) ->
 async def test_a_fatal_error_of_the_engine_ends_the_process(running: RunningNode) -> None:
     on_fatal = running.fake.on_fatal
     assert on_fatal is not None
-    on_fatal(errors.DiskFailed("sync failed"))
-    on_fatal(errors.MemberRemoved("n1 was removed"))
+    on_fatal(DiskFailed("sync failed"))
+    on_fatal(MemberRemoved("n1 was removed"))
     assert running.exits == [EXIT_FATAL, EXIT_REMOVED]
 
 

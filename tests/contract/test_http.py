@@ -14,7 +14,7 @@ import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from namestore import Comparison, NameStore, errors
+from namestore import NameStore, errors
 from namestore._config import (
     CallersConfig,
     CertificateConfig,
@@ -22,6 +22,7 @@ from namestore._config import (
     TokenConfig,
     dev_config,
 )
+from namestore.admin import Comparison
 from namestore.server.process import ServerProcess
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually

@@ -10,7 +10,8 @@ from uuid import uuid4
 
 import pytest
 
-from namestore import PRESETS, Comparison, NameStore
+from namestore import PRESETS, NameStore
+from namestore.admin import Comparison
 from namestore.errors import InvalidRequest, NameTaken, WrongDatabase
 from namestore.reconcile._healing import heal
 from namestore.reconcile._source import RowSource, SourceRow

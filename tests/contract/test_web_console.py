@@ -16,8 +16,9 @@ from typing import Any
 import httpx
 import pytest
 
-from namestore import Comparison, NameStore, aio, errors
+from namestore import NameStore, aio, errors
 from namestore._config import CallersConfig, ClusterConfig, IssuerConfig, NodeConfig, TokenConfig
+from namestore.admin import Comparison
 from namestore.localcluster import LocalCluster
 from namestore.policy import Policy, Profile
 from namestore.server.console.cluster_view import ClusterView

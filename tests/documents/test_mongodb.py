@@ -9,6 +9,7 @@ import pytest
 
 from namestore import PRESETS, Refusal, errors
 from namestore.claims import Swept
+from namestore.documents import DocumentBusy, DocumentExists, DocumentsSkipped
 from namestore.testing import MemoryStore
 from tests.documents.test_names import Site
 from tests.support.mongodb import ReplicaSet
@@ -73,13 +74,13 @@ def test_an_open_sign_up_keeps_its_names_and_its_key(site: Site) -> None:
         assert other.sweep(grace=0) == Swept(committed=0, rolled_back=0, open=1)
         with pytest.raises(errors.NameRefused):
             other.create(ALICE)
-        with pytest.raises(errors.DocumentBusy):
+        with pytest.raises(DocumentBusy):
             other.create({"_id": "1", **ALICE})
         await call()
 
     with site.around("commit", late):
         site.users.create({"_id": "1", **ALICE})
-    with pytest.raises(errors.DocumentExists):
+    with pytest.raises(DocumentExists):
         other.create({"_id": "1", **ALICE})
     site.assert_has(alice="1")
 
@@ -109,7 +110,7 @@ def test_a_sweep_that_cannot_commit_its_lock_frees_no_name(site: Site) -> None:
     with site.dying("commit", after=False):
         site.users.create({"_id": "1", **ALICE})
     assert not site.raw.find_one()
-    with site.around("commit", fail), pytest.raises(errors.DocumentsSkipped, match="no majority"):
+    with site.around("commit", fail), pytest.raises(DocumentsSkipped, match="no majority"):
         site.users.sweep(grace=0)
     assert site.users.sweep(grace=0) == Swept(committed=0, rolled_back=1, open=0)
 

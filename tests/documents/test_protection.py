@@ -12,7 +12,7 @@ from pymongo.collection import Collection
 from pymongo.errors import DuplicateKeyError, OperationFailure, WriteError
 
 from namestore import Policy, errors
-from namestore.documents import STAMP, Scoped
+from namestore.documents import STAMP, DocumentsSkipped, Scoped
 from namestore.testing import MemoryStore
 from tests.documents.test_names import Site
 from tests.support.mongodb import ReplicaSet
@@ -195,7 +195,7 @@ def test_a_document_that_fails_the_validator_stops_no_other_work(site: Site) -> 
         site.users.delete("2")
     users = site.users
     for call in (lambda: users.sweep(grace=0), lambda: users.reconcile(fix=True), users.protect):
-        with pytest.raises(errors.DocumentsSkipped) as raised:
+        with pytest.raises(DocumentsSkipped) as raised:
             call()
         assert [*raised.value.documents] == ["old"]
     assert site.held() == {"user:alice": "old", "user:alina": "old?", "user:carol": "fine"}

@@ -214,12 +214,13 @@ MISTAKES = """
 from namestore import Polcy  # type: ignore[attr-defined]
 from namestore import errors
 from namestore.contrib.django.forms import NameImput  # type: ignore[attr-defined]
+from namestore.documents import DocumentsSkipped
 
 def mistakes(
     refused: errors.NameRefused,
     taken: errors.NameTaken,
     expired: errors.ReservationExpired,
-    skipped: errors.DocumentsSkipped,
+    skipped: DocumentsSkipped,
 ) -> None:
     print(refused.refusal.name, taken.result.message, expired.record.owner)
     print(refused.refusal.nmae)  # type: ignore[attr-defined]

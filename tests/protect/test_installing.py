@@ -12,7 +12,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from namestore import DatabaseCalls, NameStore
+from namestore import NameStore
+from namestore.admin import DatabaseCalls
 from namestore.protect import install, rows
 from tests.support.eventually import eventually
 from tests.support.postgres import Postgres

@@ -8,7 +8,8 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
-from namestore import DatabaseCalls, NameStore
+from namestore import NameStore
+from namestore.admin import DatabaseCalls
 from namestore.errors import Unavailable
 from namestore.protect import rows as protected_rows
 from tests.support.eventually import eventually

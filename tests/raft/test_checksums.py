@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
+from namestore.core.errors import StateDiverged
 from namestore.core.keys import name_key
-from namestore.errors import StateDiverged
 from namestore.raft.checksums import checksum_after
 from namestore.raft.settings import Timing
 from tests.raft.cluster import Cluster, Disk, led_by_a

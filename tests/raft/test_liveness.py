@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from namestore.errors import DiskFailed
+from namestore.core.errors import DiskFailed
 from namestore.raft.admin import Transfer
 from namestore.raft.raft import CAUGHT_UP_ENTRIES
 from namestore.raft.settings import Bounds

@@ -8,8 +8,8 @@ import pytest
 from msgspec import structs
 
 from namestore.core.commands import Restore, encode_command
+from namestore.core.errors import StateDiverged
 from namestore.core.values import encode as encode_value
-from namestore.errors import StateDiverged
 from namestore.raft import messages as m
 from namestore.raft.admin import Add, Remove
 from namestore.raft.membership import Member, Membership

@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 
-from namestore.errors import DiskDamaged, DiskFailed, InvalidRequest
+from namestore.core.errors import DiskDamaged, DiskFailed
+from namestore.errors import InvalidRequest
 from tests.simulation.mutants import FAULTS, planted
 from tests.simulation.old_copies import OldCopies
 from tests.simulation.plan import Plan

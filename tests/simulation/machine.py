@@ -14,7 +14,8 @@ from typing import Any
 from msgspec.structs import asdict
 from pysyncobj.node import Node
 
-from namestore.errors import DiskDamaged, DiskFailed, NamestoreError, OutcomeUnknown, Unavailable
+from namestore.core.errors import DiskDamaged, DiskFailed
+from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
 from namestore.raft import node
 from namestore.raft.admin import AdminRequest, Transfer
 from namestore.raft.membership import Member, Membership

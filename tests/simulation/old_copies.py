@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from namestore.errors import InvariantViolation, StateDiverged
+from namestore.core.errors import StateDiverged
+from namestore.errors import InvariantViolation
 from tests.simulation.run import Result, Run
 from tests.simulation.watch import Violation, Watch, digest_of
 

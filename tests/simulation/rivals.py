@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from namestore import Comparison
+from namestore.admin import Comparison
 from namestore.core.commands import Command
 from namestore.errors import OutcomeUnknown, Refused, Unavailable, WrongDatabase
 from tests.simulation.callers import Caller, Client

@@ -23,8 +23,9 @@ from msgspec import structs
 from namestore._config import ClusterConfig, HistoryConfig, LimitsConfig, NodeConfig
 from namestore._engine import BarrierDone
 from namestore.core.commands import ALL_RIGHTS, Reach
+from namestore.core.errors import DiskDamaged, DiskFailed
 from namestore.core.limits import PAGE_SIZE_MAX
-from namestore.errors import DiskDamaged, DiskFailed, NamestoreError
+from namestore.errors import NamestoreError
 from namestore.raft.node import NodeCalls
 from namestore.rpc.errors import STATUS_OF_ERROR
 from namestore.rpc.methods import METHODS

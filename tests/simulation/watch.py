@@ -25,8 +25,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from namestore._engine import Role
+from namestore.core.errors import DiskDamaged, DiskFailed
 from namestore.core.values import StateMeta
-from namestore.errors import DiskDamaged, DiskFailed
 from namestore.raft.membership import decode_membership
 from namestore.raft.messages import AppendEntries, AppendResult, Message, RequestVote, VoteResult
 from namestore.raft.raft import KIND_MEMBERSHIP

@@ -15,7 +15,8 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 from opentelemetry import trace
 
-from namestore import DatabaseCalls, NameRecord, NewName, testing
+from namestore import NameRecord, NewName, testing
+from namestore.admin import DatabaseCalls
 from namestore.cli.name_files import read_rows, understand
 from namestore.cli.output import json_line
 from namestore.client.values import Holding, record_from, register_result_from

@@ -26,7 +26,7 @@ for name in ("SIGALRM", "SIGCHLD", "SIGHUP", "SIGKILL", "SIGPIPE", "SIGUSR1"):
     delattr(signal, name)
 for name in ("fcntl", "grp", "pwd", "resource", "termios"):
     sys.modules[name] = None
-import namestore.aio, namestore.cli.main, namestore.policy
+import namestore.admin, namestore.aio, namestore.cli.main, namestore.policy
 from namestore import NameStore, errors
 for name in (
     "embedded", "testing", "server.main", "localcluster", "policy.check", "backup.archive"
@@ -104,6 +104,11 @@ def test_a_public_module_exports_the_names_on_its_page(name: str) -> None:
     exported = getattr(module, "__all__", [key for key in own if not key.startswith("_")])
     assert set(exported) == _public()[name]
     assert all(hasattr(module, each) for each in exported)
+
+
+def test_the_top_level_stays_small() -> None:
+    """Types that only operators and integrations need belong in `namestore.admin`."""
+    assert len(namestore.__all__) <= 35
 
 
 def test_the_page_accounts_for_the_whole_top_level() -> None:

@@ -13,7 +13,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from namestore import Comparison, errors
+from namestore import errors
+from namestore.admin import Comparison
 from namestore.client.values import EndpointStatus, NamespaceState, NodeRole, PeerState
 from namestore.policy import HoldBack, Policy, Profile
 from tests.support.observed_store import (

@@ -24,8 +24,9 @@ from namestore.backup.objects import ObjectStore
 from namestore.backup.rebuild import NEWEST, Until, load, rebuild, verify
 from namestore.cli.backup import found
 from namestore.core.commands import Close, encode_command
+from namestore.core.errors import DiskDamaged
 from namestore.core.values import Cause, StateMeta
-from namestore.errors import ConfigError, DiskDamaged
+from namestore.errors import ConfigError
 from namestore.raft.raft import KIND_NOTHING
 from namestore.raft.settings import timing
 from namestore.server.recovery.archiver import PAUSE_S

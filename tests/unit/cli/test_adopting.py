@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from namestore import DatabaseCalls, NameStore
+from namestore import NameStore
+from namestore.admin import DatabaseCalls
 from namestore.policy import policy_from
 from namestore.reconcile import Difference, Kind, Report, _adoption, _progress, _source, reconcile
 from tests.support.observed_store import ObservedStore

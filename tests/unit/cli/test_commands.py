@@ -7,7 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from namestore import EndpointStatus, NodeRole, Score, errors
+from namestore import errors
+from namestore.admin import EndpointStatus, NodeRole, Score
 from tests.support.observed_store import ObservedStore, status_of
 from tests.unit.cli.conftest import Run
 

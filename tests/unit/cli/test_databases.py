@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from namestore import Comparison, errors
+from namestore import errors
+from namestore.admin import Comparison
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from namestore import errors
 from namestore.cli.output import exit_code, reason
+from namestore.core.errors import DiskDamaged, DiskFailed
 from tests.support.observed_store import ObservedStore
 from tests.unit.cli.conftest import Run
 
@@ -35,8 +36,8 @@ EXPECTED = {
     errors.ConfigError: 2,
     errors.StorageError: 3,
     errors.DirectoryInUse: 3,
-    errors.DiskDamaged: 3,
-    errors.DiskFailed: 4,
+    DiskDamaged: 3,
+    DiskFailed: 4,
     errors.InvariantViolation: 4,
     RuntimeError: 4,  # a bug: Python's own code for a traceback is 1, which would read as refused
 }

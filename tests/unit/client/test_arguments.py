@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import namestore
-from namestore import NameStore, aio, embedded, errors
+from namestore import NameStore, admin, aio, embedded, errors
 from namestore.client import async_client, portal, values
 from namestore.rpc.methods import BY_NAME, METHODS
 from namestore.v1 import registry_pb2 as pb
@@ -28,6 +28,10 @@ def public(flavour: type) -> dict[str, Callable[..., Any]]:
     }
 
 
+def exported(name: str) -> Any:
+    return getattr(admin if name in admin.__all__ else namestore, name)
+
+
 def test_each_rpc_has_its_own_type_of_request() -> None:
     assert len(METHODS) == len(BY_NAME)
 
@@ -36,16 +40,22 @@ def test_every_result_type_is_exported() -> None:
     """Applications need them for annotations and `isinstance`."""
     for name, kind in inspect.getmembers(values, inspect.isclass):
         if kind.__module__ == values.__name__:
-            assert getattr(namestore, name) is kind
+            assert exported(name) is kind
 
 
 @pytest.mark.parametrize("kind", ("NameStore", "ClusterCalls", "ClaimCalls", "DatabaseCalls"))
 def test_both_clients_have_the_same_methods_and_parameters(kind: str) -> None:
-    blocking, awaited = public(getattr(namestore, kind)), public(getattr(async_client, kind))
+    blocking, awaited = public(exported(kind)), public(getattr(async_client, kind))
     assert blocking.keys() == awaited.keys()
     for name, method in blocking.items():
         twin = inspect.signature(awaited[name]).parameters
         assert inspect.signature(method).parameters == twin, name
+
+
+def test_the_methods_for_applications_have_no_parameter_for_repairs() -> None:
+    for name, method in public(NameStore).items():
+        parameters = inspect.signature(method).parameters.keys()
+        assert not parameters & {"repair", "reconciling", "identity", "moving_from"}, name
 
 
 @pytest.mark.parametrize("flavour", (NameStore, aio.NameStore))

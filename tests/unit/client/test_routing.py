@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from namestore import Weights, errors
+from namestore import errors
+from namestore.admin import Weights
 from namestore.aio import NameStore
 from tests.support.scripted_nodes import Scene, simulated
 

@@ -7,6 +7,7 @@ import pytest
 
 from namestore import errors
 from namestore.client.connection import failure_from
+from namestore.core import errors as node_errors
 from namestore.rpc.errors import (
     DETAILS_KEY,
     STATUS_OF_ERROR,
@@ -21,8 +22,9 @@ from namestore.v1 import registry_pb2 as pb
 
 
 def tree(root: type[errors.NamestoreError]) -> list[type[errors.NamestoreError]]:
-    """The tree of namestore.errors; what a tool adds for itself never travels."""
-    children = [each for each in root.__subclasses__() if each.__module__ == errors.__name__]
+    """The public errors and those of a node; what a tool adds for itself never travels."""
+    modules = (errors.__name__, node_errors.__name__)
+    children = [each for each in root.__subclasses__() if each.__module__ in modules]
     return [root, *(found for child in children for found in tree(child))]
 
 

@@ -18,15 +18,8 @@ from click.testing import CliRunner
 
 from namestore import __version__
 from namestore._config import ClusterConfig
-from namestore.errors import (
-    DirectoryInUse,
-    DiskDamaged,
-    DiskFailed,
-    InvariantViolation,
-    MemberRemoved,
-    StorageError,
-    Unavailable,
-)
+from namestore.core.errors import DiskDamaged, DiskFailed, MemberRemoved
+from namestore.errors import DirectoryInUse, InvariantViolation, StorageError, Unavailable
 from namestore.server import main as server_main
 from namestore.server.process import ServerProcess
 from namestore.storage.data_dir import DataDirectory

@@ -11,6 +11,7 @@ import pytest
 from namestore import errors
 from namestore._config import LimitsConfig, dev_config
 from namestore.core.commands import Close
+from namestore.core.errors import DiskDamaged, DiskFailed
 from namestore.server.service.node import Node, stated_error
 from namestore.v1 import cluster_pb2, records_pb2
 from namestore.v1 import registry_pb2 as pb
@@ -282,7 +283,7 @@ async def test_a_node_that_does_not_know_of_the_closure_yet_grants_nothing(
     assert fake.registry.names() == set()
 
 
-@pytest.mark.parametrize("fault", (errors.DiskDamaged, errors.DiskFailed))
+@pytest.mark.parametrize("fault", (DiskDamaged, DiskFailed))
 def test_a_read_that_meets_a_disk_fault_is_retried_at_another_node(fault: type[Exception]) -> None:
     assert isinstance(stated_error(fault("/a/path"), "Lookup", writes=False)[0], errors.Unavailable)
     assert isinstance(stated_error(fault("/a/path"), "Put", writes=True)[0], errors.OutcomeUnknown)

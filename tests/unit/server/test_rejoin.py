@@ -11,7 +11,8 @@ import pytest
 from namestore._config import ClusterConfig, NodeConfig, dev_config
 from namestore._engine import Role
 from namestore.client.values import EndpointStatus, MemberState, NodeRole, PeerState
-from namestore.errors import ConfigError, MemberRemoved, NoQuorum, OutcomeUnknown, Unavailable
+from namestore.core.errors import MemberRemoved
+from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown, Unavailable
 from namestore.raft.node import open_engine
 from namestore.server.recovery import peers as peers_module
 from namestore.server.recovery import rejoin

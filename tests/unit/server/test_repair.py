@@ -13,7 +13,8 @@ from unittest.mock import Mock, patch
 import pytest
 
 from namestore._config import ClusterConfig, NodeConfig
-from namestore.errors import DiskDamaged, OutcomeUnknown, PermissionDenied, StateDiverged
+from namestore.core.errors import DiskDamaged, StateDiverged
+from namestore.errors import OutcomeUnknown, PermissionDenied
 from namestore.server.recovery import peers, rejoin
 from namestore.server.recovery.repair import SelfRepair
 from namestore.storage import data_dir

@@ -14,12 +14,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from namestore.errors import (
-    DirectoryInUse,
-    DiskDamaged,
-    DiskFailed,
-    StorageError,
-)
+from namestore.core.errors import DiskDamaged, DiskFailed
+from namestore.errors import DirectoryInUse, StorageError
 from namestore.storage import data_dir
 from namestore.storage.data_dir import DataDirectory, check_unused, check_wipeable, wipe
 from namestore.storage.state_store import RocksState

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from namestore.core.errors import DiskDamaged
 from namestore.core.keys import META_KEY
 from namestore.core.values import StateMeta, encode_meta
-from namestore.errors import DiskDamaged
 from namestore.storage.data_dir import reconcile
 from namestore.storage.interfaces import LogEntry
 from tests.support.memory_stores import MemoryLog, MemoryState

@@ -17,9 +17,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from namestore.core.errors import DiskDamaged, DiskFailed
 from namestore.core.keys import META_KEY
 from namestore.core.values import StateMeta, encode_meta
-from namestore.errors import DiskDamaged, DiskFailed, Overloaded, StorageError
+from namestore.errors import Overloaded, StorageError
 from namestore.storage import rocksdb, state_store
 from namestore.storage.interfaces import Checkpoint
 from namestore.storage.rocksdb import (

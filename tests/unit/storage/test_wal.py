@@ -14,7 +14,8 @@ from unittest.mock import ANY, Mock
 
 import pytest
 
-from namestore.errors import DiskDamaged, DiskFailed, StorageError
+from namestore.core.errors import DiskDamaged, DiskFailed
+from namestore.errors import StorageError
 from namestore.storage import files as files_module
 from namestore.storage import wal_format
 from namestore.storage.files import DirectoryFiles

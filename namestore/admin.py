@@ -1,0 +1,53 @@
+"""The types of `names.cluster` and `names.databases`, for operators and integrations.
+
+An application that only registers and looks up names needs none of them.
+"""
+
+from namestore.client.databases import (
+    ChangedRow,
+    Comparison,
+    Database,
+    DatabaseChanges,
+    DatabaseNamespace,
+    DatabaseReset,
+    Sighting,
+)
+from namestore.client.score import Score, Weights
+from namestore.client.sync_client import Backup, ClusterCalls, DatabaseCalls
+from namestore.client.values import (
+    Adoption,
+    Closure,
+    EndpointStatus,
+    MemberState,
+    NodeRole,
+    NodeStatus,
+    PeerState,
+    PostgresStatus,
+    RaftStatus,
+)
+
+__all__ = [
+    # Nodes
+    "ClusterCalls",
+    "EndpointStatus",
+    "NodeStatus",
+    "RaftStatus",
+    "NodeRole",
+    "Closure",
+    "MemberState",
+    "PeerState",
+    "PostgresStatus",
+    "Score",
+    "Weights",
+    "Backup",
+    # Databases
+    "DatabaseCalls",
+    "Adoption",
+    "Database",
+    "DatabaseNamespace",
+    "Comparison",
+    "Sighting",
+    "DatabaseChanges",
+    "ChangedRow",
+    "DatabaseReset",
+]
