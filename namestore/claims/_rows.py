@@ -14,6 +14,7 @@ from enum import Enum
 from typing import Any, NoReturn
 
 from namestore import errors
+from namestore.claims._options import current_options
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, Slugify, slug_candidates
 from namestore.client.values import CheckResult, NotGranted, RequestedClaim, reason_from
 from namestore.core.policy import details_in
@@ -65,6 +66,8 @@ def candidates(
         length: The length of the column, if it has one.
         slugify: The application's function from a title to a slug, if it has one.
     """
+    if value and current_options().from_database:
+        return [value]  # a copy keeps its slug, even a whole SHA that would otherwise be shortened
     title = str((source and getattr(row, source)) or "")
     length_max = length or TITLE_SLUG_CHARS_MAX
     return slug_candidates(

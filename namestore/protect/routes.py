@@ -18,7 +18,7 @@ from namestore.errors import ConfigError
 from namestore.protect import schema
 from namestore.protect.settler import Database, Settler
 
-PING = json.dumps({"changes": [], "kept": {}, "wishes": "", "trusted": []})
+PING = json.dumps({"changes": [], "kept": {}, "options": "", "trusted": []})
 
 _ASK = "SELECT concat(ask(%s, %s) ->> 'unreachable')"
 # Shorter than the limit in `ask`, which ends the session.

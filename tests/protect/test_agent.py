@@ -44,7 +44,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 NewSite = Callable[..., Site]
 
-EMPTY = {"changes": [], "kept": {}, "wishes": "", "trusted": []}
+EMPTY = {"changes": [], "kept": {}, "options": "", "trusted": []}
 PING = json.dumps(EMPTY)
 
 

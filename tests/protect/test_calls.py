@@ -17,7 +17,7 @@ async def test_a_sign_up_with_two_names_waits_for_one_call(namestore: MemoryStor
         asdict(Change(f"{settings.identity}.1.{rule:032}", rule, namespace, "", None, ["1", "ann"]))
         for rule, namespace in enumerate(("user", "email"))
     ]
-    request = json.dumps({"changes": changes, "kept": {}, "wishes": "", "trusted": []})
+    request = json.dumps({"changes": changes, "kept": {}, "options": "", "trusted": []})
     with late_settles() as late:
         answer = await Call(namestore.aio, settings, request.encode()).answer()
         assert (answer, late.waited_for()) == ({"again": [], "probe": []}, ["Claim"])

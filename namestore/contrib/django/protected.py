@@ -19,8 +19,8 @@ from django.db import DatabaseError, connections, models
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
-from namestore.claims import current_wishes
-from namestore.claims._triggers import failure_in
+from namestore.claims._options import current_options
+from namestore.claims._triggers import comment_for, failure_in
 from namestore.contrib.django.connections import database_names
 from namestore.contrib.django.fields import Row, UniqueNameField, name_fields
 from namestore.core.names import NAMESPACE
@@ -104,7 +104,7 @@ def _watch(connection: Any, **_: Any) -> None:
 
 def _execute(execute: Any, sql: Any, *arguments: Any) -> Any:
     if isinstance(sql, str):
-        sql = current_wishes().comment() + sql
+        sql = comment_for(current_options()) + sql
     try:
         return execute(sql, *arguments)
     except DatabaseError as error:
