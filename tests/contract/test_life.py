@@ -39,29 +39,30 @@ async def names(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         yield await stack.enter_async_context(opened)
 
 
-async def test_a_with_block_confirms_or_releases_its_name(names: aio.NameStore) -> None:
-    """An exception releases the name without a hold-back."""
+async def test_a_reservation_is_confirmed_or_released(names: aio.NameStore) -> None:
+    """Releasing a reservation starts no hold-back."""
     await names.put_namespace("user", USERS)
-    async with names.reserve("user:Alice", "me") as reservation:
-        held = await names.lookup("user:alice")
-        assert held is not None
-        assert held.expire_time == reservation.expire_time is not None
-        assert (held.expire_time - held.create_time).total_seconds() == 60
+    reservation = (await names.register("user:Alice", "me", ttl="default")).record
+    held = await names.lookup("user:alice")
+    assert held is not None
+    assert held.expire_time == reservation.expire_time is not None
+    assert (held.expire_time - held.create_time).total_seconds() == 60
+    await names.confirm("user:alice", "me")
     kept = await names.lookup("user:alice")
     assert kept is not None
     assert (kept.expire_time, kept.display_name) == (None, "user:Alice")
-    with pytest.raises(ZeroDivisionError):
-        async with names.reserve("user:bob", "me"):
-            raise ZeroDivisionError
+    assert await names.register("user:bob", "me", ttl="default")
+    await names.release("user:bob", "me")
     assert await names.register("user:bob", "somebody else")
 
 
-async def test_a_late_confirm_raises_reservation_expired(running: RunningNode) -> None:
+async def test_a_late_confirm_is_refused(running: RunningNode) -> None:
     """The log's time decides. The name is then free for another owner."""
     async with aio.NameStore(running.address, timeout=30) as names:
-        with pytest.raises(errors.ReservationExpired):
-            async with names.reserve("user:alice", "me", ttl=60):
-                running.fake.registry.clock_ms += 61_000
+        assert await names.register("user:alice", "me", ttl=60)
+        running.fake.registry.clock_ms += 61_000
+        with pytest.raises(errors.NameNotFound):
+            await names.confirm("user:alice", "me")
         assert await names.register("user:alice", "you")
         with pytest.raises(errors.NotOwner):
             await names.confirm("user:alice", "me")

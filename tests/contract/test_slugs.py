@@ -125,8 +125,6 @@ def test_a_short_slug_is_the_shortest_that_can_be_granted(names: MemoryStore) ->
 def test_an_invalid_slug_is_not_called_taken(names: MemoryStore, invalid: str) -> None:
     with pytest.raises(errors.InvalidName, match="position"):
         slug(names, invalid)
-    with pytest.raises(errors.InvalidName, match="position"), names.reserve(f"post:{invalid}"):
-        pass
 
 
 def test_the_error_shows_why_no_slug_can_be_granted(names: MemoryStore) -> None:

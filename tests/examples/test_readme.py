@@ -219,14 +219,12 @@ from namestore.documents import DocumentsSkipped
 def mistakes(
     refused: errors.NameRefused,
     taken: errors.NameTaken,
-    expired: errors.ReservationExpired,
-    skipped: DocumentsSkipped,
+    skipped: errors.DocumentsSkipped,
 ) -> None:
-    print(refused.refusal.name, taken.result.message, expired.record.owner)
+    print(refused.refusal.name, taken.result.message)
     print(refused.refusal.nmae)  # type: ignore[attr-defined]
     print(taken.result.mesage)  # type: ignore[attr-defined]
     print(taken.record.owner)  # type: ignore[union-attr]
-    print(expired.record.onwer)  # type: ignore[attr-defined]
     print(skipped.result.committed)  # type: ignore[union-attr]
 """
 

@@ -16,19 +16,20 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 
-from namestore.client.async_client import NameStore, ReservedBlock
-from namestore.client.batcher import Lookup, Registration
+from namestore.client.async_client import NameStore
+from namestore.client.batcher import Lookup, Register
 from namestore.client.connection import NoAnswer
 from namestore.client.streams import ChangeFeed, Incoming
 from namestore.client.values import NameEvent, NameRecord, RegisterResult, record_from
 from namestore.core.commands import Close, encode_command
 from namestore.core.policy import HoldBack, Policy, Profile
 from namestore.errors import (
+    NameNotFound,
     NamestoreError,
-    NameTaken,
+    NotOwner,
     OutcomeUnknown,
-    ReservationExpired,
     RevisionCompacted,
+    StaleFence,
     Unavailable,
     Unreachable,
 )
@@ -783,14 +784,15 @@ async def _close(feed: ChangeFeed) -> None:
 
 
 # -- sign-ups -----------------------------------------------------------------------------------
-# Applications that sign users up: `reserve`, work, `confirm`. Each runs in its own process with its
-# own client. The process may be killed at any moment: before it receives the answer, while it
-# works, or while it confirms. Requests that it has sent may still arrive. The next process knows
-# nothing about them.
+# Applications that sign users up: `register` with `ttl`, work, `confirm`. Each runs in its own
+# process with its own client. The process may be killed at any moment: before it receives the
+# answer, while it works, or while it confirms. Requests that it has sent may still arrive. The next
+# process knows nothing about them.
 
 _DIES = 0.5  # share of the sign-ups that are killed
 _TTL_S = (0.5, 1.0, 2.0)
-_RAISES = 0.15  # share of the other `reserve` blocks that raise an exception
+_GIVES_UP = 0.15  # share of the other sign-ups that release their reservation
+_ENDED = NameNotFound | NotOwner | StaleFence  # the answers for a reservation that has ended
 
 
 @dataclass
@@ -848,7 +850,7 @@ class Site:
 
 
 class Recorded(NameStore):
-    """A client that records the writes of `reserve`.
+    """A client that records the writes of a sign-up.
 
     Attributes:
         asked: The recorded calls.
@@ -952,53 +954,55 @@ class SignUp(Caller):
             return
         self.idle = False
         rng, name = self._rng, self.site.name(self._rng)
-        block = self._process.names.reserve(name, f"owner {self.number}", ttl=rng.choice(_TTL_S))
+        names, ttl = self._process.names, rng.choice(_TTL_S)
         dies = rng.choice(["unheard", "between", "between", "confirming"])
         if rng.random() >= _DIES:
             dies = ""
         if dies == "unheard":
             self._die_after(0.02 * rng.random(), name, dies)
         self._process.run(
-            block.__aenter__,
-            self._unless_dead(lambda result: self._begun(name, block, result, dies)),
+            lambda: names.register(name, f"owner {self.number}", ttl=ttl),
+            self._unless_dead(lambda result: self._begun(name, result, dies)),
         )
 
-    def _begun(self, name: str, block: ReservedBlock, result: Any, dies: str) -> None:
+    def _begun(self, name: str, result: Any, dies: str) -> None:
         if isinstance(result, NamestoreError):
-            if not isinstance(result, NameTaken | Unavailable | OutcomeUnknown):
+            if not isinstance(result, Unavailable | OutcomeUnknown):
                 raise result
-            self.served += isinstance(result, NameTaken)
             self.begin()
             return
         self.served += 1
+        if not result:
+            self.begin()
+            return
         self.site.granted(name)
         work_s = 0.3 * self._rng.random()
         if dies == "between":
             self._die_after(work_s, name, dies)
         else:
-            self._later(work_s, lambda: self._end(block, result, dies))
+            self._later(work_s, lambda: self._end(result.record, dies))
 
-    def _end(self, block: ReservedBlock, reservation: NameRecord, dies: str) -> None:
-        place = (reservation.name, reservation.create_revision)
-        if self._rng.random() < _RAISES and not dies:
-            cause = RuntimeError("the user row could not be written")
+    def _end(self, reservation: NameRecord, dies: str) -> None:
+        names, owner = self._process.names, reservation.owner
+        name, revision = place = (reservation.name, reservation.create_revision)
+        if self._rng.random() < _GIVES_UP and not dies:
             self._process.run(
-                lambda: block.__aexit__(RuntimeError, cause, None),
+                lambda: names.release(name, owner, create_revision=revision),
                 self._unless_dead(lambda result: self.begin()),
             )
             return
         self.site.perhaps.add(place)
         if dies == "confirming":
-            self._die_after(0.02 * self._rng.random(), reservation.name, dies)
+            self._die_after(0.02 * self._rng.random(), name, dies)
         self._process.run(
-            lambda: block.__aexit__(None, None, None),
+            lambda: names.confirm(name, owner, create_revision=revision),
             self._unless_dead(lambda result: self._kept(place, result)),
         )
 
     def _kept(self, place: tuple[str, int], result: Any) -> None:
-        if result is None:
+        if isinstance(result, NameRecord):
             self.site.confirmed.add(place)
-        elif isinstance(result, ReservationExpired):
+        elif isinstance(result, _ENDED):
             self.site.over.add(place)
         elif not isinstance(result, Unavailable | OutcomeUnknown):
             raise result

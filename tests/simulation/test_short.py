@@ -115,7 +115,7 @@ def test_entries_of_a_term_may_differ_only_if_a_crash_undid_it(term_after_crash:
 
 @pytest.mark.full
 def test_a_crash_between_reserve_and_confirm_loses_no_name() -> None:
-    """If an application dies between `reserve` and `confirm`, the name becomes free again.
+    """If an application dies before it confirms a reservation, the name becomes free again.
 
     The test also kills nodes. Each name ends up free or with its holder. `run --set scene=sign-ups`
     repeats this many times.

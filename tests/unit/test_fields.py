@@ -268,11 +268,6 @@ def _register_slug(names: testing.MemoryStore, name: str, **given: Any) -> NameR
     return names.register_slug("user:", name.removeprefix("user:"), **given)
 
 
-def _reserve(names: testing.MemoryStore, name: str, **given: Any) -> NameRecord:
-    with names.reserve(name, **given) as record:
-        return record
-
-
 def _update(names: testing.MemoryStore, name: str, **given: Any) -> NameRecord:
     names.register(name, given.get("owner", ""))
     return names.update(name, **given)
@@ -302,7 +297,6 @@ _ARGUMENTS = {"ttl": "expire_time", "new_owner": "owner"}
         (_register_all, testing.MemoryStore.register_many),
         (_register_first, testing.MemoryStore.register_first),
         (_register_slug, testing.MemoryStore.register_slug),
-        (_reserve, testing.MemoryStore.reserve),
         (_update, testing.MemoryStore.update),
         (_import, DatabaseCalls.register_many),
         (_repair, DatabaseCalls.update),
@@ -322,8 +316,7 @@ def test_every_argument_of_the_client_is_stored_in_the_record(
             record = call(names, name, **{argument: value})
             assert getattr(record, field) != getattr(plain, field)
             # The client fills a short answer in from its request, so ask the registry too.
-            if (call, field) != (_reserve, "expire_time"):  # the block has confirmed the name
-                assert getattr(names.lookup(name), field) == getattr(record, field)
+            assert getattr(names.lookup(name), field) == getattr(record, field)
 
 
 _TEXTS = [field.name for field in fields(NewName) if field.name not in ("name", "ttl")]
