@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from namestore.claims import Change, Connection, Source, Wanted, check_table, note_source
+from namestore.claims import Connection, GrantedChange, NameChange, Source, check_table, note_source
 from namestore.claims._rows import Translation, raise_refusals
 from namestore.errors import ClaimsRefused, NameTaken
 from namestore.rpc.refusals import Refusal
 
 
-class Renaming(NamedTuple):
+class ColumnChange(NamedTuple):
     """What a write does to the name in one column.
 
     Attributes:
@@ -24,7 +24,7 @@ class Renaming(NamedTuple):
     """
 
     source: Source
-    wanted: Wanted
+    wanted: NameChange
     is_protected: bool
     translation: Translation
 
@@ -37,7 +37,7 @@ class Writer(Protocol):
         """Its connection."""
         ...
 
-    def change_all(self, wanted: Sequence[Wanted]) -> Sequence[Change]:
+    def change_all(self, wanted: Sequence[NameChange]) -> Sequence[GrantedChange]:
         """Calls `Claims.change_all`, and keeps the ids for `Claims.finish`."""
         ...
 
@@ -46,19 +46,21 @@ class Writer(Protocol):
         ...
 
 
-def claim_columns(writer: Writer, renamings: Sequence[Renaming | None]) -> list[str | None]:
+def claim_columns(
+    writer: Writer, column_changes: Sequence[ColumnChange | None]
+) -> list[str | None]:
     """Claims the names of a row's columns. Returns the granted name for each, if any.
 
     Args:
         writer: The transaction.
-        renamings: One for each column. None: its name stays.
+        column_changes: One for each column. None: its name stays.
 
     Raises:
         NameRefused: No name was claimed. Its `others` has the further columns that were refused.
     """
-    granted: list[str | None] = [None] * len(renamings)
+    granted: list[str | None] = [None] * len(column_changes)
     steps = []
-    for place, each in enumerate(renamings):
+    for place, each in enumerate(column_changes):
         if each and each.is_protected:
             with each.translation():
                 granted[place] = writer.choose(*each.wanted)
@@ -76,7 +78,7 @@ def claim_columns(writer: Writer, renamings: Sequence[Renaming | None]) -> list[
     return granted
 
 
-_Step = tuple[int, Renaming]  # with the place of its column
+_Step = tuple[int, ColumnChange]  # with the place of its column
 
 
 def _in_some_order(writer: Writer, steps: list[_Step]) -> list[tuple[int, str | None]]:
@@ -115,8 +117,8 @@ def _may_get_free(at: int, steps: Sequence[_Step], errors: Mapping[int, Exceptio
 
 
 def _with(step: _Step, **fields: Any) -> _Step:
-    place, renaming = step
-    return place, renaming._replace(wanted=renaming.wanted._replace(**fields))
+    place, column_change = step
+    return place, column_change._replace(wanted=column_change.wanted._replace(**fields))
 
 
 def _takes_a_name(step: _Step) -> bool:

@@ -23,7 +23,7 @@ from namestore.client.sync_client import NameStore
 from namestore.reconcile._source import AddPage, RowSource, SourceRow, pages
 from namestore.reconcile._sweeps import catch_up
 
-# Returns the label and the owner of these owners' rows, or of all rows for None.
+# Returns the local part and the owner of these owners' rows, or of all rows for None.
 ReadRows = Callable[[Collection[str] | None], Iterable[tuple[str, str]]]
 # Returns None for a column that the program does not know.
 Columns = Callable[[Source], ReadRows | None]
@@ -112,8 +112,8 @@ class _Rows(RowSource):
         found: list[tuple[str, str | None, str | None, str]] = []
         self._run(partial(self._read, frozenset(owners), found.extend))
         return [
-            SourceRow(number, f"{self._namespace}:{label}", owner, self._database)
-            for number, (label, owner, _, _) in enumerate(found)
+            Row(number, f"{self._namespace}:{local_part}", owner, self._database)
+            for number, (local_part, owner, _, _) in enumerate(found)
         ]
 
     def _read(self, owners: Collection[str] | None, add: AddPage) -> None:
@@ -122,7 +122,7 @@ class _Rows(RowSource):
                 with table_of(self._reader).reading():
                     for page in pages(read(owners)):
                         wanted = (row for row in page if owners is None or row[1] in owners)
-                        add((label, owner, self._database, "") for label, owner in wanted)
+                        add((local_part, owner, self._database, "") for local_part, owner in wanted)
             except Exception as error:  # those of any database driver
                 if code_of(error) in _DENIED:
                     self.unread[self._database] = [source]

@@ -44,8 +44,8 @@ def is_storable(text: str) -> bool:
     return not re.search("[\0\ud800-\udfff]", text)
 
 
-def label_of(value: str, scope: Values) -> str:
-    """Returns a name without its namespace. docs/policies.md has the rule for scopes.
+def local_part_of(value: str, scope: Values) -> str:
+    """Returns the part of a name after the colon. docs/policies.md has the rule for scopes.
 
     Args:
         value: The text in the row.

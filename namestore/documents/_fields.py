@@ -9,7 +9,7 @@ from dataclasses import KW_ONLY, dataclass
 from numbers import Number
 from typing import Any
 
-from namestore.claims._rows import SLUG_CHARS_MIN, label_of
+from namestore.claims._rows import SLUG_CHARS_MIN, local_part_of
 from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, Slugify, slug_candidates
 from namestore.core.names import NAMESPACE
 from namestore.documents._store import Document
@@ -147,9 +147,9 @@ class NameField:
         if self.scope is None:
             return ""
         if isinstance(value := values.get(self.scope), str | None):
-            return label_of("", [value])
+            return local_part_of("", [value])
         text = self._spell(value)
-        return text and label_of("", [text.partition(":")[2]])
+        return text and local_part_of("", [text.partition(":")[2]])
 
 
 def value_at(document: Document, path: str) -> Any:

@@ -16,7 +16,7 @@ from psycopg.conninfo import conninfo_to_dict
 from namestore.database.url import hosts_in
 from namestore.errors import ConfigError
 from namestore.protect import schema
-from namestore.protect.settler import Database, Settler
+from namestore.protect.settler import AgentConnection, Settler
 
 PING = json.dumps({"changes": [], "kept": {}, "options": "", "trusted": []})
 
@@ -80,7 +80,7 @@ class Routes:
     def __init__(self, url: str, settler: Settler, every_seconds: float) -> None:
         self._settler = settler
         # Its own connection, because the agent needs the other one to admit the call.
-        self._database, self._every_seconds = Database(url), every_seconds
+        self._database, self._every_seconds = AgentConnection(url), every_seconds
         self.working = 0
         self.broken: list[str] = []
 
@@ -103,7 +103,7 @@ class Routes:
         """A URL with several hosts can lead to a former primary, which lacks the newest rows."""
         url = self._database.url
         for host in hosts_in(schema.connection_options(url)):
-            database = Database(url, host)
+            database = AgentConnection(url, host)
             try:
                 with suppress(ConfigError, psycopg.Error):  # a standby, or a host that is down
                     async with database.transaction() as (connection, settings):

@@ -9,7 +9,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
-from namestore.contrib.sqlalchemy import Database, attach
+from namestore.contrib.sqlalchemy import AttachedEngine, attach
 from namestore.testing import MemoryStore
 
 
@@ -24,11 +24,11 @@ def attached_fixtures(metadata: sa.MetaData) -> tuple[Any, Any, Any]:
         made.dispose()
 
     @pytest.fixture
-    def database(sql_engine: sa.Engine, names: MemoryStore) -> Database:
+    def database(sql_engine: sa.Engine, names: MemoryStore) -> AttachedEngine:
         return attach(sql_engine, names, database="eu")
 
     @pytest.fixture
-    def session(sql_engine: sa.Engine, database: Database) -> Iterator[Session]:
+    def session(sql_engine: sa.Engine, database: AttachedEngine) -> Iterator[Session]:
         with Session(sql_engine) as opened:
             yield opened
 

@@ -29,7 +29,7 @@ from django.forms import modelform_factory
 from django.test import override_settings
 
 from namestore.contrib.django import bypass
-from namestore.contrib.django.connections import Database
+from namestore.contrib.django.connections import ClaimingConnection
 from namestore.errors import ConfigError, InvalidRequest, NameRefused, WrongDatabase
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore, registry
@@ -589,7 +589,7 @@ def test_reconciling_refuses_one_owner_for_all_rows(
 def test_a_database_with_the_same_name_leaves_the_other_one_s_claims_alone(
     names: MemoryStore,
 ) -> None:
-    Database("default").sweep()
+    ClaimingConnection("default").sweep()
     with atomic():
         sign_up("alice")
         with override_settings(NAMESTORE={"ENDPOINTS": "unused:1", "DATABASE": {"other": "eu"}}):
@@ -641,7 +641,7 @@ def test_repeated_sweeps_outlast_outages_and_end_on_sigterm(
         connections["default"].ensure_connection()
         connections["default"].connection.close()
 
-    def sweep(database: Database, columns: Any) -> Any:
+    def sweep(database: ClaimingConnection, columns: Any) -> Any:
         steps.pop(0)()
         return real(database, columns)
 
@@ -652,8 +652,8 @@ def test_repeated_sweeps_outlast_outages_and_end_on_sigterm(
         *(list, lambda: raise_signal(SIGTERM)),
         *[list] * 100,  # the signal takes effect in a thread
     ]
-    real, problems = Database.sweep, StringIO()
-    monkeypatch.setattr(Database, "sweep", sweep)
+    real, problems = ClaimingConnection.sweep, StringIO()
+    monkeypatch.setattr(ClaimingConnection, "sweep", sweep)
     call_command("namestore_sweep", "--every=0.05", stdout=(output := StringIO()), stderr=problems)
     assert problems.getvalue().count("default was not swept") == 2
     assert [line[:33] for line in output.getvalue().splitlines()] == [

@@ -14,7 +14,7 @@ from django.db import connections, transaction
 
 from namestore import _test_registries
 from namestore.claims import Claims, _table
-from namestore.contrib.django.connections import Database
+from namestore.contrib.django.connections import ClaimingConnection
 from namestore.contrib.sqlalchemy._connection import Connection
 from namestore.errors import ConfigError
 from namestore.testing import MemoryStore
@@ -34,7 +34,7 @@ def test_postgresql_has_a_deletion_on_disk_before_its_name_is_free(
     django_site.connect("default", databases.new("postgresql"))
     stack.callback(connections.close_all)
     django_site.create_tables("default")
-    database, user = Database("default"), User.objects.create(username="alice")
+    database, user = ClaimingConnection("default"), User.objects.create(username="alice")
     database.execute("SET synchronous_commit = off", {})
     (pid,) = database.execute(
         "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'", {}

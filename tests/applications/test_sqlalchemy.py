@@ -20,7 +20,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, rela
 
 from namestore import Refusal, testing
 from namestore.claims import TABLE, Swept
-from namestore.contrib.sqlalchemy import Database, attach, unique_name, unique_slug
+from namestore.contrib.sqlalchemy import AttachedEngine, attach, unique_name, unique_slug
 from namestore.errors import (
     ConfigError,
     InvalidRequest,
@@ -124,7 +124,7 @@ def settled(session: Session, names: MemoryStore) -> list[str]:
 
 @pytest.mark.mysql_too
 def test_the_registry_follows_a_row_through_its_life(
-    session: Session, names: MemoryStore, database: Database
+    session: Session, names: MemoryStore, database: AttachedEngine
 ) -> None:
     user = saved(session, Admin(username="ann"))
     for username in ("ann", "Ann", "anna", None, "ann", "", "ann"):
@@ -281,7 +281,7 @@ def test_a_flush_that_changes_no_name_makes_no_call(session: Session, names: Mem
 
 @pytest.mark.parametrize("again", ("bob", "cem"))
 def test_a_lost_answer_does_not_block_the_next_attempt(
-    session: Session, names: MemoryStore, database: Database, again: str
+    session: Session, names: MemoryStore, database: AttachedEngine, again: str
 ) -> None:
     """The lost claim holds the name, and the only one that its owner may have."""
     user = saved(session, User())
@@ -297,7 +297,7 @@ def test_a_lost_answer_does_not_block_the_next_attempt(
 
 @pytest.mark.mysql_too
 def test_a_commit_succeeds_if_settling_fails_and_a_sweep_completes_it(
-    session: Session, names: MemoryStore, database: Database, caplog: pytest.LogCaptureFixture
+    session: Session, names: MemoryStore, database: AttachedEngine, caplog: pytest.LogCaptureFixture
 ) -> None:
     session.add(User(username="ann"))
     session.flush()
@@ -348,7 +348,7 @@ def test_a_copy_with_the_same_name_cannot_roll_a_claim_back(
 
 @pytest.mark.mysql_too
 def test_claims_of_an_outer_transaction_wait_for_a_sweep(
-    sql_engine: sa.Engine, session: Session, names: MemoryStore, database: Database
+    sql_engine: sa.Engine, session: Session, names: MemoryStore, database: AttachedEngine
 ) -> None:
     with sql_engine.connect() as connection, connection.begin() as outer:
         with Session(connection) as inner:
@@ -434,7 +434,7 @@ def test_another_table_with_the_same_name_is_not_refused(names: MemoryStore) -> 
 
 
 def test_scopes_are_spelled_as_in_other_frameworks(
-    session: Session, names: MemoryStore, database: Database
+    session: Session, names: MemoryStore, database: AttachedEngine
 ) -> None:
     saved(session, Page())
     for city in SCOPES:
@@ -472,7 +472,7 @@ def test_a_row_that_differs_from_its_claim_is_not_saved(
 
 @pytest.mark.mysql_too
 def test_an_existing_table_is_imported_and_its_rows_can_change_before(
-    database_url: str, session: Session, names: MemoryStore, database: Database
+    database_url: str, session: Session, names: MemoryStore, database: AttachedEngine
 ) -> None:
     plain = sa.create_engine(database_url, poolclass=sa.NullPool)
     with plain.begin() as connection:
@@ -515,7 +515,7 @@ def test_a_flush_that_could_bypass_the_protocol_is_refused(
 
 @pytest.mark.mysql_too
 def test_a_sweep_in_autocommit_never_keeps_the_id_of_a_probe(
-    database_url: str, session: Session, names: MemoryStore, database: Database
+    database_url: str, session: Session, names: MemoryStore, database: AttachedEngine
 ) -> None:
     names.claims.claim("crashed", "eu", "bob", names=["user:bob"], identity=identity_of(names))
     wrong = sa.create_engine(database_url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)
@@ -662,7 +662,9 @@ def test_mistakes_in_attaching_are_refused(names: MemoryStore) -> None:
         attach(sa.create_mock_engine("oracle://", print), names, database="eu")
 
 
-def test_reconciling_sees_rows_that_filters_hide(session: Session, database: Database) -> None:
+def test_reconciling_sees_rows_that_filters_hide(
+    session: Session, database: AttachedEngine
+) -> None:
     def hide(state: Any) -> None:
         state.statement = state.statement.options(orm.with_loader_criteria(User, sa.false()))
 
@@ -677,7 +679,7 @@ def test_reconciling_sees_rows_that_filters_hide(session: Session, database: Dat
 
 
 def test_a_row_is_found_by_any_spelling(
-    database: Database, session: Session, names: MemoryStore
+    database: AttachedEngine, session: Session, names: MemoryStore
 ) -> None:
     def find(rows: Any, name: str, **options: Any) -> Any:
         with suppress(NoResultFound):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import asdict
 
-from namestore.protect.calls import Call, Change
+from namestore.protect.calls import Call, QueuedChange
 from namestore.protect.schema import VERSION, Settings
 from namestore.testing import MemoryStore
 from tests.support.late_settles import late_settles
@@ -14,7 +14,11 @@ from tests.support.late_settles import late_settles
 async def test_a_sign_up_with_two_names_waits_for_one_call(namestore: MemoryStore) -> None:
     settings = Settings(VERSION, "eu", "0" * 12, False, [], "", "db/server")
     changes = [
-        asdict(Change(f"{settings.identity}.1.{rule:032}", rule, namespace, "", None, ["1", "ann"]))
+        asdict(
+            QueuedChange(
+                f"{settings.identity}.1.{rule:032}", rule, namespace, "", None, ["1", "ann"]
+            )
+        )
         for rule, namespace in enumerate(("user", "email"))
     ]
     request = json.dumps({"changes": changes, "kept": {}, "options": "", "trusted": []})

@@ -26,10 +26,10 @@ from django.dispatch import receiver
 
 from namestore import _test_registries
 from namestore.claims import (
-    Change,
     Claims,
+    GrantedChange,
+    NameChange,
     Swept,
-    Wanted,
     check_database,
     check_schema,
     check_vendor,
@@ -265,7 +265,7 @@ _unfinished: WeakKeyDictionary[BaseDatabaseWrapper, WeakKeyDictionary[NameStore,
 _unfinished = WeakKeyDictionary()
 
 
-class Database:
+class ClaimingConnection:
     """The claims of this thread's connection to a database. It is a `claims.Connection`.
 
     Raises:
@@ -325,11 +325,11 @@ class Database:
         return self.atomic() if self.in_transaction else nullcontext()
 
     @property
-    def connection(self) -> Database:
+    def connection(self) -> ClaimingConnection:
         """See `claims._columns.Writer`."""
         return self
 
-    def change_all(self, wanted: Sequence[Wanted]) -> list[Change]:
+    def change_all(self, wanted: Sequence[NameChange]) -> list[GrantedChange]:
         """Claims names inside `atomic`, and settles them after the commit; see `Claims`."""
         self._claims.drop_undone(self, self._claim_ids)
         self._drop_claims_of_earlier_tests()
@@ -406,7 +406,7 @@ class Database:
         """Frees the names that a `TestCase` has rolled back in other databases."""
         if self._names not in _shared_in_tests:
             return
-        for other in map(Database, database_names().keys() - {self._connection.alias}):
+        for other in map(ClaimingConnection, database_names().keys() - {self._connection.alias}):
             try:
                 if other._claim_ids and not other._connection.needs_rollback:
                     other._claims.drop_undone(other, other._claim_ids)
@@ -422,5 +422,5 @@ def finish_request(**_: Any) -> None:
     """Frees the names of transactions that rolled back. Django has no signal for a rollback."""
     for connection in connections.all(initialized_only=True):
         if any(_unfinished.get(connection, {}).values()) and not connection.in_atomic_block:
-            Database(connection.alias).finish_if_ended()
+            ClaimingConnection(connection.alias).finish_if_ended()
             connection.close_if_unusable_or_obsolete()  # as Django did before this receiver

@@ -22,7 +22,7 @@ from django.dispatch import receiver
 from namestore.claims._options import current_options
 from namestore.claims._triggers import comment_for, failure_in
 from namestore.contrib.django.connections import database_names
-from namestore.contrib.django.fields import Row, UniqueNameField, name_fields
+from namestore.contrib.django.fields import FieldValues, UniqueNameField, name_fields
 from namestore.core.names import NAMESPACE
 
 
@@ -41,7 +41,7 @@ class StandIn(UniqueNameField):
             return ""
         return f"{names.get(using) or next(iter(names.values()))}.{meta.db_table}."
 
-    def _owner(self, row: Row, using: str) -> str:
+    def _owner(self, row: FieldValues, using: str) -> str:
         return "" if row.owner is None else f"{self.owner_prefix(using)}{row.owner}"
 
 
@@ -76,9 +76,9 @@ def all_stand_ins() -> list[StandIn]:
         raise ImproperlyConfigured(f'{where} must be a dict like {{"auth.User.username": "user"}}')
     found = []
     for path, namespace in fields.items():
-        label, _, name = str(path).rpartition(".")
+        model_path, _, name = str(path).rpartition(".")
         try:
-            field = apps.get_model(label)._meta.get_field(name)
+            field = apps.get_model(model_path)._meta.get_field(name)
         except (LookupError, ValueError, FieldDoesNotExist):
             field = None
         if not isinstance(field, models.CharField) or isinstance(field, UniqueNameField):

@@ -77,15 +77,15 @@ def _axes_counts_spellings() -> bool:
 
 def check_rights(**_: Any) -> list[checks.CheckMessage]:
     """The check of `check --deploy`: the registry allows the calls that the fields make."""
-    label = uuid4().hex
+    local_part = uuid4().hex
     refusals: dict[str, None] = {}
     try:
-        for call in _attempts(label):
+        for call in _attempts(local_part):
             try:
                 with suppress(InvalidRequest):
                     call()
             except AccessDenied as error:
-                refusals[error.message.replace(label, "")] = None
+                refusals[error.message.replace(local_part, "")] = None
     except ImproperlyConfigured:  # `check_settings` reports it
         return []
     except NamestoreError as error:
@@ -101,14 +101,14 @@ def check_rights(**_: Any) -> list[checks.CheckMessage]:
     ]
 
 
-def _attempts(label: str) -> Iterator[Callable[[], object]]:
+def _attempts(local_part: str) -> Iterator[Callable[[], object]]:
     """Yields a call for each right. None of them changes anything."""
     names = client()
     fields = (field for model in apps.get_models() for field in name_fields(model))
     for namespace in sorted({field.namespace for field in fields}):
-        name = f"{namespace}:{label}"
+        name = f"{namespace}:{local_part}"
         yield partial(names.history, name)
         for database in database_names().values():
             # A node checks the rights first, and then refuses a claim without an id as invalid.
-            yield partial(names.claims.claim, "", database, label, names=[name])
-            yield partial(names.claims.claim, "", database, label, old_name=name)
+            yield partial(names.claims.claim, "", database, local_part, names=[name])
+            yield partial(names.claims.claim, "", database, local_part, old_name=name)

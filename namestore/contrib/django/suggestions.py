@@ -17,13 +17,13 @@ COUNT = 3
 
 def suggestions(
     field: UniqueNameField,
-    label: str,
+    value: str,
     answer: CheckResult,
     instance: models.Model | None,
     *,
     stale: bool = False,
 ) -> list[str]:
-    """Returns up to three available values for a label that `answer` refuses, the best first.
+    """Returns up to three alternatives to a value that `answer` refuses, the best first.
 
     There are none if a number cannot help. Neither are there any for a reserved word, since
     `admin2` would pass for staff, or for an email address, which would be another person's.
@@ -34,18 +34,18 @@ def suggestions(
     can_help = answer.policy_reason in (None, PolicyReason.TOO_SHORT)
     if not can_help or answer.refusal is Refusal.RESERVED_WORD:
         return []
-    return available(field, numbered(field, label), instance, stale=stale)[:COUNT]
+    return available(field, numbered(field, value), instance, stale=stale)[:COUNT]
 
 
-def numbered(field: UniqueNameField, label: str) -> list[str]:
-    """Returns the label with numbers, shortened where the column or the policy may require it."""
-    name = f"{field.namespace}:{label}"
+def numbered(field: UniqueNameField, value: str) -> list[str]:
+    """Returns the value with numbers, shortened where the column or the policy may require it."""
+    name = f"{field.namespace}:{value}"
     separator = "-" if isinstance(field, models.SlugField) else ""
     endings = [separator + each[len(name) :] for each in alternatives(name, COUNT, Random())]
-    # The length that the policy allows is unknown, but it allows that of the label.
-    lengths = field.max_length or 2 * len(label) + 7, len(label)
+    # The length that the policy allows is unknown, but it allows that of the value.
+    lengths = field.max_length or 2 * len(value) + 7, len(value)
     return [
-        label[: length - len(ending)].rstrip(separator) + ending
+        value[: length - len(ending)].rstrip(separator) + ending
         for length in lengths
         for ending in endings
         if length > 2 * len(ending)
@@ -54,12 +54,12 @@ def numbered(field: UniqueNameField, label: str) -> list[str]:
 
 def available(
     field: UniqueNameField,
-    labels: Iterable[str],
+    values: Iterable[str],
     instance: models.Model | None,
     *,
     stale: bool = False,
 ) -> list[str]:
-    """Returns the labels that the field's validators and the registry accept, in one call."""
-    valid = list(filter(field.is_valid, dict.fromkeys(labels)))
+    """Returns the values that the field's validators and the registry accept, in one call."""
+    valid = list(filter(field.is_valid, dict.fromkeys(values)))
     answers = field.refusals(valid, instance, stale=stale)
-    return [label for label, answer in zip(valid, answers, strict=True) if answer is None]
+    return [value for value, answer in zip(valid, answers, strict=True) if answer is None]

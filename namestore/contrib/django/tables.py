@@ -13,7 +13,7 @@ from django.db import DatabaseError, connections, transaction
 
 from namestore.claims import Source
 from namestore.claims._healing import Columns, ReadRows
-from namestore.contrib.django.connections import Database
+from namestore.contrib.django.connections import ClaimingConnection
 from namestore.contrib.django.fields import UniqueNameField, name_fields
 
 
@@ -50,7 +50,7 @@ def columns_in(alias: str) -> Columns:
 @contextmanager
 def in_schema(alias: str, schema: str) -> Iterator[None]:
     """Makes the queries in a transaction use a schema."""
-    connection, database = connections[alias], Database(alias)
+    connection, database = connections[alias], ClaimingConnection(alias)
     quoted = connection.ops.quote_name(schema)
     if connection.vendor == "postgresql":
 

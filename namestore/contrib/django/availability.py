@@ -13,16 +13,16 @@ from typing import NamedTuple
 
 from namestore.claims._options import current_options
 from namestore.client.values import CheckResult, Refusal
-from namestore.contrib.django.connections import Database, client
+from namestore.contrib.django.connections import ClaimingConnection, client
 
 _OF_THE_POLICY = (Refusal.INVALID_BY_POLICY, Refusal.RESERVED_WORD)
 
-# For each label of a question, why the row could not have it; None if it could.
+# For each value of a question, why the row could not have it; None if it could.
 Refusals = list[CheckResult | None]
 
 
 class Question(NamedTuple):
-    """Whether a row could have some labels in one column.
+    """Whether a row could have some values in one column.
 
     Attributes:
         using: The alias of the row's database.
@@ -39,7 +39,7 @@ class Question(NamedTuple):
 
 def ask_leader(questions: Sequence[Question]) -> list[Refusals]:
     """Returns answers that are up to date."""
-    return _ask(questions, lambda using, *others: Database(using).check(*others))
+    return _ask(questions, lambda using, *others: ClaimingConnection(using).check(*others))
 
 
 def ask_nearest(questions: Sequence[Question]) -> list[Refusals]:
@@ -59,7 +59,10 @@ def ask_nearest(questions: Sequence[Question]) -> list[Refusals]:
 
 
 def _ask(questions: Sequence[Question], check: Callable[..., list[CheckResult]]) -> list[Refusals]:
-    """Calls `check` like `Database.check`, after an alias: once for all questions of an owner."""
+    """Calls `check` once for each owner, for all of that owner's questions.
+
+    `check` takes an alias, and then the arguments of `ClaimingConnection.check`.
+    """
     groups: dict[tuple[str, str], tuple[list[str], list[int]]] = {}
     for each in questions:
         if each.names:

@@ -38,9 +38,9 @@ def available_name(model: type[models.Model], wish: str | None, *, field: str | 
     if own.scope is not None:
         raise ImproperlyConfigured(f"{own} has a scope; a UniqueSlugField generates such names.")
     with own.translated_errors():
-        for label in _granted(own, wish or ""):
-            if _fits_table(own, label):
-                return label
+        for value in _granted(own, wish or ""):
+            if _fits_table(own, value):
+                return value
     raise Refused(f"the registry refuses each name that was tried for {own}; check its policy")
 
 
@@ -50,16 +50,16 @@ def _granted(field: UniqueNameField, wish: str) -> Iterator[str]:
     spellings = (
         [wish] if is_address else [each[: field.max_length] for each in (wish, slugify(wish))]
     )
-    for label in filter(field.is_valid, filter(is_storable, dict.fromkeys(spellings))):
-        (refusal,) = field.refusals([label], None)
+    for value in filter(field.is_valid, filter(is_storable, dict.fromkeys(spellings))):
+        (refusal,) = field.refusals([value], None)
         if refusal is None:
-            yield label
-            yield from available(field, numbered(field, label), None)
+            yield value
+            yield from available(field, numbered(field, value), None)
         elif (limit := _characters_max(refusal)) and not is_address:
-            yield from _granted(field, label[: min(limit, len(label) - 1)])
+            yield from _granted(field, value[: min(limit, len(value) - 1)])
             return
         else:
-            yield from suggestions(field, label, refusal, None)
+            yield from suggestions(field, value, refusal, None)
     yield from available(field, sorted(numbered(field, "user"), key=len, reverse=True), None)
 
 
@@ -69,11 +69,11 @@ def _characters_max(refusal: CheckResult) -> int:
     return details.limit if details and refusal.policy_reason is PolicyReason.TOO_LONG else 0
 
 
-def _fits_table(field: UniqueNameField, label: str) -> bool:
+def _fits_table(field: UniqueNameField, value: str) -> bool:
     """Applies what the registry does not know: rows without a name, and the rule of Django."""
     try:
-        field.validate_without_policy(label)
+        field.validate_without_policy(value)
     except ValidationError:
         return False
     rows = all_rows(field.model, router.db_for_write(field.model))
-    return not (field.unique and rows.filter(**{field.attname: label}).exists())
+    return not (field.unique and rows.filter(**{field.attname: value}).exists())
