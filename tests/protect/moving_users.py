@@ -5,6 +5,7 @@ It reads one command from each line, runs it in a new process, and prints that o
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import re
@@ -80,8 +81,9 @@ def with_django() -> Commands:
                 editor.create_model(User)
                 editor.create_model(Post)
 
-    def sign_up(uid: str, name: str) -> None:
-        User.objects.create(uid=uid, username=name).post_set.create(slug=name)
+    def sign_up(owners: dict[str, str]) -> None:
+        for name, uid in owners.items():
+            User.objects.create(uid=uid, username=name).post_set.create(slug=name)
 
     move_user = move_of_the_guide("With Django", User=User, Post=Post)
     return {
@@ -117,9 +119,9 @@ def with_sqlalchemy() -> Commands:
     ]
     databases = [attach(eu, names, database=EU), attach(us, names, database=US)]
 
-    def sign_up(uid: str, name: str) -> None:
+    def sign_up(owners: dict[str, str]) -> None:
         with orm.Session(eu) as session, session.begin():
-            session.add(User(uid=UUID(uid), username=name))
+            session.add_all(User(uid=UUID(uid), username=name) for name, uid in owners.items())
 
     move_user = move_of_the_guide("With SQLAlchemy", User=User, Session=orm.Session)
     return {
@@ -157,6 +159,7 @@ def kill_after(step: int) -> None:
 
 def main() -> None:
     commands = {"django": with_django, "sqlalchemy": with_sqlalchemy}[GIVEN["framework"]]()
+    gc.freeze()  # so that a child does not walk through all modules when it ends
     for line in sys.stdin:
         command, arguments, killed_after = json.loads(line)
         if (child := os.fork()) == 0:  # much faster than starting Python again

@@ -7,7 +7,6 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from itertools import count
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -44,7 +43,7 @@ class Application:
             text=True,
         )
 
-    def run(self, command: str, *arguments: str, killed_after: int | None = None) -> int:
+    def run(self, command: str, *arguments: object, killed_after: int | None = None) -> int:
         """Returns the exit code of the command's process."""
         process: Any = self.process
         print(json.dumps([command, arguments, killed_after]), file=process.stdin, flush=True)
@@ -53,7 +52,7 @@ class Application:
     def protect(self) -> None:
         self.is_protected = True
         for site in (self.eu, self.us):
-            site.start_agents("--timeout", "60", sweep=0.1)
+            site.start_agents("--timeout", "60")
             for column, namespace in self.namespaces.items():
                 owner = "uid" if column == "users.username" else "id"
                 options = "--namespace", namespace, "--owner-column", owner
@@ -67,14 +66,17 @@ class Application:
             rows += site.run(f"SELECT {values} FROM {table} WHERE {column} = '{name}'")
         return rows
 
-    def places(self, names: NameStore, name: str) -> set[str]:
-        """Returns the databases that the registry has for a user's names, once none is pending."""
+    def settle(self, names: NameStore) -> None:
+        """Sweeps, or lets the agents do that, until no name is pending."""
 
         def is_settled() -> bool:
             assert self.is_protected or self.run("sweep") == 0
             return not any(names.claims.list(site.name) for site in (self.eu, self.us))
 
         eventually(is_settled, "all claims are settled")
+
+    def places(self, names: NameStore, name: str) -> set[str]:
+        """Returns the databases that the registry has for a user's names."""
         records: Any = [names.lookup(f"{each}:{name}") for each in self.namespaces.values()]
         return {each.moving_from + each.database for each in records}
 
@@ -91,10 +93,11 @@ def app(request: pytest.FixtureRequest, new_site: Callable[..., Site]) -> Iterat
 
 
 def test_a_move_survives_a_kill_after_each_step(app: Application, names: NameStore) -> None:
-    seen = set()
-    for step in count():
-        uid, name = str(uuid4()), f"user-{step}"
-        assert app.run("sign_up", uid, name) == 0
+    owners = {f"user-{step}": str(uuid4()) for step in range(30)}  # more than a move has steps
+    assert app.run("sign_up", owners) == 0
+    app.settle(names)
+    moved, seen = [], set()
+    for step, (name, uid) in enumerate(owners.items()):
         rows = app.rows(app.eu, name)
         code = app.run("move", uid, killed_after=step)
         assert code in (0, -signal.SIGKILL)
@@ -105,33 +108,34 @@ def test_a_move_survives_a_kill_after_each_step(app: Application, names: NameSto
 
         assert app.run("move", uid) == 0  # at once: no sweep needs to come first
         assert (app.rows(app.eu, name), app.rows(app.us, name)) == ([], rows)
-        assert app.places(names, name) == {app.us.name}
+        moved.append(name)
         if code == 0:
             break
-    assert seen == {0, 1, 2}
+    assert (code, seen) == (0, {0, 1, 2})
+    app.settle(names)
+    assert [app.places(names, name) for name in moved] == [{app.us.name}] * len(moved)
 
 
 def test_namestore_neither_finishes_nor_undoes_a_move(app: Application, names: NameStore) -> None:
-    """Sweeps and repairs meet an unfinished move, a row without a name and a stranger's name."""
-    uid, namespace = str(uuid4()), app.namespaces["users.username"]
-    assert app.run("sign_up", uid, "ann") == 0
-    for step in count():
-        assert app.run("move", uid, killed_after=step) == -signal.SIGKILL
-        if app.rows(app.us, "ann"):
-            break
+    """Sweeps and repairs meet an unfinished move, an unregistered row and a stranger's name."""
+    owners = {name: str(uuid4()) for name in ("ann", "lost", "taken")}
+    namespace = app.namespaces["users.username"]
+    assert app.run("sign_up", owners) == 0
+    app.settle(names)
+    # The copy commits, but the original cannot be deleted.
+    app.eu.run("CREATE TABLE orders (buyer uuid REFERENCES users (uid))")
+    app.eu.run("INSERT INTO orders SELECT uid FROM users")
+    assert app.run("move", owners["ann"]) == 1
+    app.eu.run("DROP TABLE orders")
     for name in ("lost", "taken"):
-        owner = str(uuid4())
-        assert app.run("sign_up", owner, name) == 0
-        assert app.places(names, name) == {app.eu.name}
-        names.release(f"{namespace}:{name}", owner)
+        names.release(f"{namespace}:{name}", owners[name])
     assert names.register(f"{namespace}:taken", "a stranger")
 
     def all_rows() -> list[Any]:
-        everyone = "ann", "lost", "taken"
-        return [app.rows(site, name) for site in (app.eu, app.us) for name in everyone]
+        return [app.rows(site, name) for site in (app.eu, app.us) for name in owners]
 
     before = all_rows()
-    assert app.run("sweep") == 0
+    app.settle(names)
     app.run("repair")  # it may report the conflict with its exit code
     assert "lost" in held(names, namespace)
     assert app.places(names, "ann") == {app.eu.name + app.us.name}
@@ -139,5 +143,5 @@ def test_namestore_neither_finishes_nor_undoes_a_move(app: Application, names: N
 
     app.eu.run("UPDATE users SET changed = now()")
     before = all_rows()
-    assert app.run("move", uid) == 1  # the guide's comparison keeps both versions
+    assert app.run("move", owners["ann"]) == 1  # the guide's comparison keeps both versions
     assert all_rows() == before
