@@ -112,7 +112,7 @@ class _Rows(RowSource):
         found: list[tuple[str, str | None, str | None, str]] = []
         self._run(partial(self._read, frozenset(owners), found.extend))
         return [
-            Row(number, f"{self._namespace}:{local_part}", owner, self._database)
+            SourceRow(number, f"{self._namespace}:{local_part}", owner, self._database)
             for number, (local_part, owner, _, _) in enumerate(found)
         ]
 

@@ -219,7 +219,7 @@ from namestore.documents import DocumentsSkipped
 def mistakes(
     refused: errors.NameRefused,
     taken: errors.NameTaken,
-    skipped: errors.DocumentsSkipped,
+    skipped: DocumentsSkipped,
 ) -> None:
     print(refused.refusal.name, taken.result.message)
     print(refused.refusal.nmae)  # type: ignore[attr-defined]

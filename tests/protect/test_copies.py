@@ -11,7 +11,6 @@ import pytest
 
 from namestore import NameStore
 from namestore.protect import schema
-from namestore.protect.settler import AgentConnection, Settler
 from tests.support.eventually import eventually
 from tests.support.protected import TAKEN, Site, assert_agree, held, new_table, refusal
 
@@ -115,15 +114,13 @@ def test_the_agent_of_a_dump_takes_no_free_label(
     new_table(site)
     copy = restored(new_site, site)
     copy.root.execute("UPDATE namestore_data.settings SET database = 'free'")
-    async with aio.NameStore(site.endpoints, timeout=60) as names:
-        database = AgentConnection(copy.url)
-        label = Label(names, database, Settler(names, database, 60), 60)
-        reporting = asyncio.create_task(label.keep_reporting())
-        await label.next_report()
-        reporting.cancel()
-        await database.close()
-        assert database.copy
-        assert await names.databases.get("free") is None
+    copy.start_agents(sweep=0.1)
+    eventually(lambda: "is a copy" in copy.agents[0].get("/healthz")[1], "a sweep", 60)
+    time.sleep(1)  # several more
+    assert names.databases.get("free") is None
+
+    copy.root.execute(f"UPDATE namestore_data.settings SET database = '{site.name}'")
+    eventually(lambda: names.databases.get(site.name).refused, "a refused copy", 60)
 
 
 def test_unprotect_works_in_a_copy_of_the_schema(site: Site, new_site: NewSite) -> None:

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from namestore.client.async_client import NameStore
-from namestore.client.batcher import Lookup, Register
+from namestore.client.batcher import Lookup, Registration
 from namestore.client.connection import NoAnswer
 from namestore.client.streams import ChangeFeed, Incoming
 from namestore.client.values import NameEvent, NameRecord, RegisterResult, record_from
