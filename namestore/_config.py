@@ -7,7 +7,6 @@ whether a node can run. Unknown keys are errors, so that a misspelt limit does n
 from __future__ import annotations
 
 import difflib
-import ipaddress
 import os
 import re
 import socket
@@ -19,6 +18,7 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 from urllib.parse import urlsplit
 
+from namestore.core.addresses import is_loopback, split_address
 from namestore.core.limits import (
     BATCH_REQUESTS_MAX,
     EVENTS_KEPT_MAX,
@@ -397,10 +397,6 @@ _ONLY_WITH_RAFT = {
 _SCHEMA = re.compile(r"[a-z0-9_]{1,63}")
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _SPARE = re.compile(r"(.+)-gen([2-9]|[1-9][0-9]+)")
-_ADDRESS = re.compile(
-    r"(?:\[(?P<six>[0-9A-Fa-f:.]+)\]|(?P<host>[A-Za-z0-9._-]+)):(?P<port>[0-9]{1,5})"
-)
-_HOST_CHARS_MAX, _LABEL_CHARS_MAX = 253, 63
 # An origin as browsers send it (RFC 6454): lower case.
 _ORIGIN = re.compile(r"https?://[a-z0-9.\[\]:-]+")
 
@@ -996,47 +992,6 @@ def _check_pem(section: str, key: str, path: Path) -> None:
 
 
 # -- addresses ----------------------------------------------------------------------------------
-
-
-def split_address(text: str) -> tuple[str, int]:
-    """Returns the host (IPv6 without brackets) and the port (0 to 65535).
-
-    Raises:
-        ConfigError: The text is not host:port.
-    """
-    match = _ADDRESS.fullmatch(text)
-    if match is None or int(match["port"]) > 65535 or not _is_host(match["host"]):
-        raise ConfigError(f"{text!a} is not host:port, such as 127.0.0.1:7101 or [::1]:7101")
-    return match["six"] or match["host"], int(match["port"])
-
-
-def is_address(address: str) -> bool:
-    """Whether `address` has the form host:port."""
-    try:
-        split_address(address)
-    except ConfigError:
-        return False
-    return True
-
-
-def _is_host(name: str | None) -> bool:
-    """Whether the name and its labels have valid lengths (RFC 1123, section 2.1). Accepts None."""
-    if name is None:
-        return True
-    labels = name.removesuffix(".").split(".")
-    return len(name) <= _HOST_CHARS_MAX and all(
-        0 < len(label) <= _LABEL_CHARS_MAX for label in labels
-    )
-
-
-def is_loopback(host: str) -> bool:
-    """Whether the host is a loopback address. Names other than localhost are not resolved."""
-    if host == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
 
 
 # -- tables -------------------------------------------------------------------------------------

@@ -17,7 +17,8 @@ import ssl
 from contextlib import suppress
 from typing import Self
 
-from namestore._config import CallersConfig, NodeConfig, split_address
+from namestore._config import CallersConfig, NodeConfig
+from namestore.core.addresses import split_address
 from namestore.database.tables import Contact
 from namestore.errors import ConfigError
 

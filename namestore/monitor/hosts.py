@@ -16,9 +16,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from namestore._config import is_address, unusable_node_id
+from namestore._config import unusable_node_id
 from namestore._needs import unix  # noqa: F401  # for process groups
 from namestore.client.values import MemberState
+from namestore.core.addresses import is_address
 from namestore.errors import NamestoreError
 from namestore.monitor.plan import Host
 

@@ -11,8 +11,8 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 
-from namestore._config import split_address
 from namestore.client.values import MemberState
+from namestore.core.addresses import split_address
 from namestore.errors import ConfigError
 
 # The description of each metric, by its name. Those that end in _total are counters.

@@ -13,7 +13,7 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from namestore.database.url import hosts_in
+from namestore._needs.libpq import hosts_in
 from namestore.errors import ConfigError
 from namestore.protect import schema
 from namestore.protect.settler import AgentConnection, Settler

@@ -20,8 +20,9 @@ from dataclasses import dataclass, replace
 
 from msgspec import structs
 
-from namestore._config import REPLICAS_MAX, VOTERS_MAX, is_address, unusable_node_id
+from namestore._config import REPLICAS_MAX, VOTERS_MAX, unusable_node_id
 from namestore._logs import get_logger
+from namestore.core.addresses import is_address
 from namestore.core.values import Value, decoder, encode
 from namestore.errors import (
     ChangeUnderWay,

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, fields
 from enum import Enum
 from operator import attrgetter
 
+from namestore.client.json_lines import fields_of, json_line
 from namestore.client.values import NameRecord
 from namestore.core.names import counted, shown
 
@@ -120,6 +121,11 @@ class Difference:
         if self.fixed or (self.problem and self.kind is not Kind.REFUSED):
             parts.append("fixed" if self.fixed else f"cannot be fixed: {self.problem}")
         return "  ".join(parts)
+
+
+def difference_json(difference: Difference) -> str:
+    """Formats a difference as one line of JSON."""
+    return json_line(fields_of(difference) | {"kind": difference.kind.name})
 
 
 def database_of(difference: Difference) -> str:

@@ -15,11 +15,10 @@ from namestore._config import (
     RaftConfig,
     check_machine,
     check_node,
-    is_loopback,
     load,
     needs_restart,
-    split_address,
 )
+from namestore.core.addresses import is_loopback, split_address
 from namestore.errors import ConfigError
 
 EXAMPLE = Path(__file__).parents[2] / "cluster.example.toml"

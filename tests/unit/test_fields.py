@@ -18,7 +18,7 @@ from opentelemetry import trace
 from namestore import NameRecord, NewName, testing
 from namestore.admin import DatabaseCalls
 from namestore.cli.name_files import read_rows, understand
-from namestore.cli.output import json_line
+from namestore.client.json_lines import json_line
 from namestore.client.values import Holding, record_from, register_result_from
 from namestore.core.commands import PERMANENT, Mode, OwnerCommand, RequestedName, Update, register
 from namestore.core.policy import PolicyReason

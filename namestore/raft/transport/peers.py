@@ -18,7 +18,7 @@ from typing import Any
 
 from pysyncobj.node import Node
 
-from namestore._config import split_address
+from namestore.core.addresses import split_address
 from namestore.raft.messages import Hello
 from namestore.raft.transport.connection import (
     FramedSocket,

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, NamedTuple
 
-from namestore._config import split_address
+from namestore.core.addresses import split_address
 from namestore.errors import ConfigError
 
 

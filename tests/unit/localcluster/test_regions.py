@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from namestore._config import split_address
+from namestore.core.addresses import split_address
 from namestore.errors import ConfigError
 from namestore.localcluster._regions import RegionNetwork
 
