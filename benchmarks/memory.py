@@ -22,7 +22,7 @@ from pathlib import Path
 from benchmarks.peers.interface import OWNER, BenchmarkError
 from benchmarks.sign_ups import DISK
 from namestore.localcluster import LocalCluster
-from namestore.localcluster.files import TLS, tls_files
+from namestore.localcluster._files import TLS, tls_files
 
 _HTTPS_PER_VISIT = 4
 _ROW_EVERY_S = 60.0

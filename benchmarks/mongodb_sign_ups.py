@@ -24,8 +24,8 @@ from benchmarks.names import NAMESPACE
 from benchmarks.peers.namestore import Namestore
 from benchmarks.sign_ups import DISK, WITH_NAMESTORE
 from namestore import NameStore
+from namestore.contrib.documents import UniqueNames
 from namestore.contrib.mongodb import MongoStore
-from namestore.documents import UniqueNames
 from namestore.policy import PRESETS
 from tests.support.mongodb import ReplicaSet
 

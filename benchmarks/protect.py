@@ -22,7 +22,7 @@ from benchmarks.django_sign_ups import running_site, user_model
 from benchmarks.names import NAMESPACE
 from benchmarks.sign_ups import WITH_NAMESTORE
 from namestore.contrib.django import client
-from namestore.localcluster.process import HOST, free_ports
+from namestore.localcluster._process import HOST, free_ports
 
 _CLI = (sys.executable, "-c", "from namestore.cli.main import main; main()")
 _PLAIN, _PROTECTED = "unique index", "protect"

@@ -33,8 +33,8 @@ from benchmarks.peers.interface import BenchmarkError
 from namestore import NewName
 from namestore.aio import NameStore
 from namestore.localcluster import LocalCluster
+from namestore.localcluster._files import Settings
 from namestore.localcluster._regions import THREE_CONTINENTS, RegionLink, RegionNetwork, Regions
-from namestore.localcluster.files import Settings
 
 REGIONS = HOME, NEAR, FAR = "us", "eu", "ap"
 _PARTS = ("calls", "faults", "spread", "snapshot")

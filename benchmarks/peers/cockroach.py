@@ -12,7 +12,7 @@ from typing import Any
 from benchmarks.peers.interface import BASIC_KINDS, Address, Needs
 from benchmarks.peers.postgres import CREATE_TABLE, Postgres, PostgresClient
 from benchmarks.processes import Servers, find_program, run
-from namestore.localcluster.process import HOST, free_ports
+from namestore.localcluster._process import HOST, free_ports
 
 _NODES = ("c1", "c2", "c3")
 _PRIVATE = {

@@ -21,7 +21,7 @@ from benchmarks.peers.interface import (
     Needs,
 )
 from benchmarks.processes import Servers, find_program, run
-from namestore.localcluster.process import HOST, free_ports
+from namestore.localcluster._process import HOST, free_ports
 
 SERVERS = ("e1", "e2", "e3")
 _QUOTA_BYTES = 16 * 1024**3  # the default of 2 GiB would end a run of millions of names

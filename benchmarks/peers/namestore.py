@@ -27,11 +27,11 @@ from benchmarks.peers.interface import (
 )
 from benchmarks.processes import as_user, family
 from namestore import aio
+from namestore.api.methods import REGISTER
 from namestore.client.credentials import Credentials
 from namestore.errors import NameNotFound, NameTaken
 from namestore.localcluster import LocalCluster
-from namestore.localcluster.process import SERVER_COMMAND
-from namestore.rpc.methods import REGISTER
+from namestore.localcluster._process import SERVER_COMMAND
 from namestore.v1.registry_pb2 import RegisterRequest, RegisterResponse
 
 _CALL_SECONDS = 30.0

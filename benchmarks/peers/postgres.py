@@ -16,7 +16,7 @@ from benchmarks.peers import pgbench
 from benchmarks.peers.interface import BASIC_KINDS, OWNER, Address, Facts, Needs
 from benchmarks.processes import Servers, run
 from benchmarks.samples import Outcome
-from namestore.localcluster.process import HOST, free_ports
+from namestore.localcluster._process import HOST, free_ports
 
 _VERSION = "15"
 _BIN = f"/usr/lib/postgresql/{_VERSION}/bin"

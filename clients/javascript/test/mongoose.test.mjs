@@ -1,4 +1,4 @@
-// The plugin, with real Mongoose, MongoDB and a node. tests/javascript/test_mongoose.py runs this.
+// The plugin, with real Mongoose, MongoDB and a node. tests/contrib/javascript/test_mongoose.py runs this.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

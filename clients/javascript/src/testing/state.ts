@@ -1,5 +1,5 @@
 /**
- * The names and claims of the registry in memory. It follows `namestore/core/claims.py`.
+ * The names and claims of the registry in memory. It follows `namestore/server/core/claims.py`.
  *
  * Invariant: a name is pending while one of its marks is not settled.
  */

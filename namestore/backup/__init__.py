@@ -1,3 +1,0 @@
-"""Continuous backups: an archive in an object store, and the restoration of registries from it."""
-
-from namestore._needs import server_packages  # noqa: F401

@@ -1,0 +1,689 @@
+"""The table of claims in each kind of database, and what it tells about a claim's transaction.
+
+Invariants: every statement names the table with its schema, so all tenants of a database share it.
+A missing id means a rollback only in the database that made the claim. `Table.committed`
+returns an id only when a crash cannot undo its commit.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import secrets
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from enum import Enum, auto
+from functools import cached_property
+from pathlib import Path
+from typing import Protocol
+
+from namestore.client import for_tests as _test_registries
+from namestore.errors import ConfigError
+
+# Its only column is `id varchar(64) PRIMARY KEY`.
+TABLE = "namestore_claims"
+# Its columns are such an `id`, and `value varchar(255) NOT NULL`. It has the sweeps' positions and,
+# except on PostgreSQL, the database's identity.
+STATE = "namestore_state"
+# The schema of `namestore.contrib.protect`, which has its own such table.
+PROTECT_SCHEMA = "namestore_protect"
+# Makes the commit of this transaction wait for the disk, on PostgreSQL.
+COMMIT_SYNCHRONOUSLY = (
+    "SELECT set_config('synchronous_commit', 'on', true) "
+    "WHERE current_setting('synchronous_commit') = 'off'"
+)
+
+NO_SCHEMA = "1049"  # MySQL says so only to a user who could use it
+# The codes for a missing schema, table or column. Those for a missing privilege are others.
+MISSING = (NO_SCHEMA, "1146", "1054", "42P01", "42703", "SQLITE_ERROR")
+
+# Without the characters that have a meaning in quoted names, or for placeholders.
+_SCHEMA = re.compile(r"""[^"'`:%\\\0]{1,64}""")
+_SERIALIZATION_FAILURE = "40001"
+_SETTINGS = 'attach(schema=…) or NAMESTORE["SCHEMA"]'
+
+
+class Connection(Protocol):
+    """The connection to the database that has the rows. Never a read replica."""
+
+    @property
+    def vendor(self) -> str:
+        """One of `VENDORS`."""
+        ...
+
+    @property
+    def schema(self) -> str | None:
+        """The schema of the table of claims, the same for all tenants.
+
+        None: `public` on PostgreSQL, and `main` on SQLite. MySQL and MariaDB need one.
+        """
+        ...
+
+    @property
+    def in_transaction(self) -> bool:
+        """True if a transaction has begun."""
+        ...
+
+    def execute(self, sql: str, parameters: Mapping[str, str]) -> Sequence[str]:
+        """Runs a statement with placeholders like `:id`. Returns the first column of its rows.
+
+        It raises the driver's error, or an error whose `__cause__` leads to it.
+        """
+        ...
+
+    def atomic(self) -> AbstractContextManager[object]:
+        """Begins a transaction, or a savepoint inside one. An exception rolls it back."""
+        ...
+
+    def atomic_statement(self) -> AbstractContextManager[object]:
+        """Like `atomic`, for one statement. In autocommit, that needs no BEGIN and no COMMIT."""
+        ...
+
+
+class Transaction(Enum):
+    """What became of the transaction of a claim."""
+
+    OPEN = auto()
+    COMMITTED = auto()  # or it is the transaction that asks
+    ROLLED_BACK = auto()
+    ELSEWHERE = auto()  # in another database with the same name
+
+
+class Table(ABC):
+    """The table of claims, for one operation on one connection. `table_of` creates it.
+
+    The registry binds a label to the *identity* of the database. The *origin* of the table tells
+    which claims were made in it. See "Two databases with one label" in docs/claims.md.
+    """
+
+    # What the code of an error of a probe says about the transaction.
+    _MEANINGS: Mapping[str, Transaction]
+    _SCHEMA_DEFAULT = ""
+    _QUOTE = '"'
+    _KEEP_EXISTING = "ON CONFLICT DO NOTHING"
+    _BEFORE_READING = ""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._schema = connection.schema or self._SCHEMA_DEFAULT
+        check_schema(self._schema)
+        self._name, self._state = self.beside(TABLE), self.beside(STATE)
+        self._stored_identity = f"SELECT value FROM {self._state} WHERE id = 'identity'"
+        self._identity: str | None = None  # `_describe` sets it, which saves a statement
+        self.replaced: set[str] = set()  # the identities whose claims this database has inherited
+
+    def beside(self, table: str) -> str:
+        """Returns the name for SQL of a table in the same schema."""
+        return f"{self._QUOTE}{self._schema}{self._QUOTE}.{table}"
+
+    def origin(self) -> str:
+        """Returns a text that differs between databases, also between an original and its dump.
+
+        Raises:
+            ConfigError: The table is missing, or claims are not safe in this database.
+        """
+        return _hashed(self._describe())
+
+    def identity(self) -> str:
+        """Returns the database's identity. It is empty until `lasting_identity` has stored one."""
+        if self._identity is None:
+            with self._connection.atomic_statement():
+                self._describe()
+        return self._identity or ""
+
+    def lasting_identity(self) -> str:
+        """Like `identity`, but stores a missing one, unless a rollback could still undo that."""
+        if not self.identity() and not self._connection.in_transaction:
+            self.change_state("identity", "", secrets.token_hex(6))
+            self._identity = self.state("identity")
+        return self.identity()
+
+    def has_new_identity(self) -> bool:
+        """Returns True if another connection has stored the identity since this one found none."""
+        return False
+
+    def id_prefix(self) -> str:
+        """Returns how the id of a new claim begins. Raises `ConfigError` like `origin`."""
+        return f"{self.origin()}.{self.identity()}."
+
+    def recall_identity(self, claim_id: str) -> None:
+        """Takes the identity from the id of a claim that this connection has made."""
+        if claim_id.count(".") == 2:
+            self._identity = claim_id.split(".")[1]
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """A transaction whose queries wait for no writer, and see all committed rows or fail."""
+        is_outermost = not self._connection.in_transaction
+        with self._connection.atomic():
+            if is_outermost and self._BEFORE_READING:
+                self._run(self._BEFORE_READING)
+            yield
+
+    def state(self, key: str) -> str:
+        """Returns a value in the table of state. It is empty if there is none."""
+        with needing(self._state), self._connection.atomic_statement():
+            return "".join(self._run(f"SELECT value FROM {self._state} WHERE id = :id", id=key))
+
+    def change_state(self, key: str, before: str, value: str) -> None:
+        """Stores a value, unless the one `before` is gone, or another writer is in the way."""
+        if value == before:
+            return
+        sql = f"INSERT INTO {self._state} (id, value) VALUES (:id, :value) {self._KEEP_EXISTING}"
+        if before:
+            sql = f"UPDATE {self._state} SET value = :value WHERE id = :id AND value = :before"
+        try:
+            with self._connection.atomic_statement():
+                self._run(sql, id=key, value=value, **({"before": before} if before else {}))
+        except Exception as error:  # those of any database driver
+            if code_of(error) not in (*self._MEANINGS, _SERIALIZATION_FAILURE):
+                raise
+
+    def insert(self, claim_id: str) -> None:
+        """Inserts an id."""
+        self._run(f"INSERT INTO {self._name} (id) VALUES (:id)", id=claim_id)
+
+    def delete_one(self, claim_id: str) -> None:
+        """Deletes an id that this transaction has inserted or locked."""
+        self._run(f"DELETE FROM {self._name} WHERE id = :id", id=claim_id)
+
+    def has(self, claim_id: str) -> bool:
+        """Returns True if the transaction sees an id. Only `probe` can tell why it does not."""
+        return bool(self._run(f"SELECT id FROM {self._name} WHERE id = :id", id=claim_id))
+
+    @abstractmethod
+    def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
+        """Returns ids whose commits are on disk. Call it outside a transaction.
+
+        It waits for the disk, but for no transaction. It may omit ids that are being deleted.
+        """
+
+    def delete(self, claim_ids: Sequence[str]) -> None:
+        """Deletes committed ids. It may leave some to the next sweep."""
+        condition, parameters = _among(claim_ids)
+        with self._connection.atomic_statement():
+            self._run(f"DELETE FROM {self._name}{condition}", **parameters)
+
+    def probe(self, claim_ids: Sequence[str], until: float = 0) -> dict[Transaction, list[str]]:
+        """Finds out what became of the transactions of claims.
+
+        Args:
+            claim_ids: The claims.
+            until: How long to wait for open transactions, by `time.monotonic`.
+        """
+        found: dict[Transaction, list[str]] = {state: [] for state in Transaction}
+        for claim_id in claim_ids:
+            is_busy = self._is_busy(found[Transaction.OPEN])
+            found[Transaction.OPEN if is_busy else self._probe(claim_id, until)].append(claim_id)
+        return found
+
+    def begin_sweep(self) -> None:
+        """Checks the database before a sweep. Raises `ConfigError` like `origin`."""
+        with self._connection.atomic():
+            self.origin()
+
+    def require_transactions(self, table: str, schema: str | None) -> None:  # noqa: B027
+        """Raises `ConfigError` if a rollback would not undo the writes to a table."""
+
+    @abstractmethod
+    def _describe(self) -> str:
+        """Returns what `origin` hashes. It is not stored, because copies would have it too."""
+
+    def _probe(self, claim_id: str, until: float) -> Transaction:
+        """Tries to insert the id. A query could not tell an open transaction from a rollback."""
+        try:
+            # The inner savepoint also protects a connection in autocommit, which would keep the id.
+            with self._connection.atomic(), self._connection.atomic():
+                self._limit_waiting(until)
+                self.insert(claim_id)
+                found = self._without_id(claim_id)
+                raise Undo
+        except Undo:
+            return found
+        except Exception as error:  # noqa: BLE001  # those of any database driver
+            return self._meaning(error)
+
+    def _limit_waiting(self, until: float) -> None:  # noqa: B027
+        """Limits how long statements wait for locks, until the savepoint is rolled back."""
+
+    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+        """Returns True if further probes are not worth their time after these open claims."""
+        del open_ids
+        return False
+
+    def _without_id(self, claim_id: str) -> Transaction:
+        origin, has_origin, rest = claim_id.partition(".")  # other programs may use none
+        is_own = not has_origin or self._is_own(origin) or rest.split(".")[0] in self.replaced
+        return Transaction.ROLLED_BACK if is_own else Transaction.ELSEWHERE
+
+    def _is_own(self, origin: str) -> bool:
+        return origin == self.origin()
+
+    def _meaning(self, error: Exception) -> Transaction:
+        found = self._MEANINGS.get(code_of(error))
+        if found is None:
+            raise error
+        return found
+
+    def _select(self, among: Sequence[str] | None, lock: str = "") -> Sequence[str]:
+        condition, parameters = _among(among)
+        return self._run(f"SELECT id FROM {self._name}{condition} {lock}", **parameters)
+
+    def _run(self, sql: str, **parameters: str) -> Sequence[str]:
+        return self._connection.execute(sql, parameters)
+
+    def _missing(self) -> ConfigError:
+        return ConfigError(
+            f"the schema {self._schema!r} has no table {TABLE}; create it there, or give the "
+            f"schema that has it to {_SETTINGS}"
+        )
+
+
+class Undo(Exception):  # not an error
+    """Rolls back the `atomic` block of a probe or a trial."""
+
+
+class _PostgreSQL(Table):
+    _SCHEMA_DEFAULT = "public"
+    _BEFORE_READING = "SET LOCAL row_security = off"
+    _MEANINGS = {  # noqa: RUF012  # PostgreSQL's manual, appendix A
+        "23505": Transaction.COMMITTED,  # unique_violation
+        "55P03": Transaction.OPEN,  # lock_not_available
+        "40P01": Transaction.OPEN,  # deadlock_detected: that transaction waits for this one
+    }
+
+    def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
+        """The lock is a write, so its commit waits until all earlier commits are on disk, too."""
+        condition, parameters = _among(among)
+        with self._connection.atomic_statement():
+            return self._run(
+                f"SELECT id, ({COMMIT_SYNCHRONOUSLY}) FROM {self._name}{condition} "
+                "FOR KEY SHARE SKIP LOCKED",
+                **parameters,
+            )
+
+    def begin_sweep(self) -> None:
+        with self._connection.atomic():
+            self._describe(is_sweep=True)
+
+    def _describe(self, *, is_sweep: bool = False) -> str:
+        """A physical standby has the same description.
+
+        Two applications in one database would delete each other's ids. So without a given schema,
+        only a tenant's search path may lead to another table. It is set in the session.
+        """
+        is_tenant = "(SELECT source = 'session' FROM pg_settings WHERE name = 'search_path')"
+        may_differ = "true" if self._connection.schema else "false" if is_sweep else is_tenant
+        for found in self._run(
+            f"SELECT CASE WHEN to_regclass('{TABLE}') <> to_regclass(:name) AND NOT {may_differ} "
+            "THEN '' ELSE concat(system_identifier, '/', oid) END "
+            "FROM pg_control_system(), pg_database "
+            "WHERE datname = current_database() AND to_regclass(:name) IS NOT NULL",
+            name=self._name,
+        ):
+            if not found:
+                raise ConfigError(
+                    f"the search path leads to another table {TABLE} than that in 'public'; give "
+                    f"the schema of the right one to {_SETTINGS}"
+                )
+            self._identity = _hashed(found)
+            return f"{found}/{self._schema}"
+        raise self._missing()
+
+    def _probe(self, claim_id: str, until: float) -> Transaction:
+        with self._connection.atomic():
+            if self.has(claim_id):  # a failed insert would be an error in the server's log
+                return Transaction.COMMITTED
+        return super()._probe(claim_id, until)
+
+    def _without_id(self, claim_id: str) -> Transaction:
+        """Leaves the claims of this database's triggers to their agents, which have their ids."""
+        found = super()._without_id(claim_id)
+        if found is Transaction.ELSEWHERE:
+            of_triggers = self._describe().removesuffix(self._schema) + PROTECT_SCHEMA
+            if claim_id.startswith(f"{_hashed(of_triggers)}."):
+                return Transaction.OPEN
+        return found
+
+    def _limit_waiting(self, until: float) -> None:
+        wait_ms = max(1, round(1000 * (until - time.monotonic())))  # 0 would mean no limit
+        self._run(f"SET LOCAL lock_timeout = {wait_ms}")
+
+
+class _SQLite(Table):
+    """SQLite locks the whole database, so any writer makes all claims look open."""
+
+    _SCHEMA_DEFAULT = "main"
+    _MEANINGS = {  # noqa: RUF012  # by the name of the extended result code
+        "SQLITE_CONSTRAINT_PRIMARYKEY": Transaction.COMMITTED,
+        "SQLITE_BUSY": Transaction.OPEN,
+        "SQLITE_BUSY_SNAPSHOT": Transaction.OPEN,
+    }
+
+    def lock(self) -> None:
+        self._run(f"DELETE FROM {self._name} WHERE 0")
+
+    def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
+        with self._connection.atomic():
+            found, path = self._select(among), self._of_file("file")
+        if found and path:
+            _sync_sqlite(path)
+        return found
+
+    def _describe(self) -> str:
+        """Not the path or the device, which differ between containers with one volume."""
+        with needing(self._state):
+            found = self._of_file(f"coalesce(({self._stored_identity}), '') || '/' || file")
+        self._identity, path = found.split("/", 1)
+        if path and not int(self._run(f"PRAGMA {self.beside('synchronous')}")[0]):
+            _refuse_lost_commits("use PRAGMA synchronous = NORMAL or FULL")
+        return path and str(Path(path).stat().st_ino)
+
+    def _of_file(self, expression: str) -> str:
+        """Evaluates an expression with `file`, the path. It is empty for a database in memory."""
+        sql = f"SELECT {expression} FROM pragma_database_list WHERE name = :schema"
+        for found in self._run(sql, schema=self._schema):
+            return found
+        raise self._missing()
+
+    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+        return bool(open_ids)
+
+
+def _sync_sqlite(path: str) -> None:
+    """Writes the end of each commit to disk: an entry of the log, or the removal of the journal.
+
+    SQLite syncs the database file itself. Closing that file here would drop SQLite's locks on it.
+    """
+    files = {f"{path}-wal": os.O_RDWR, f"{path}-journal": os.O_RDWR}
+    if os.name == "posix":  # Windows cannot open a directory
+        files[str(Path(path).parent)] = os.O_RDONLY
+    for file, mode in files.items():
+        with suppress(FileNotFoundError):
+            descriptor = os.open(file, mode)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+
+
+# -- MySQL and MariaDB ----------------------------------------------------------------------------
+
+# Settings under which claims are not safe, and why.
+_UNSAFE = {
+    ("innodb_rollback_on_timeout", "ON"): "a timeout would remove the id of an open transaction",
+    ("wsrep_on", "ON"): "a node of Galera does not see the open transactions of the others",
+    ("group_replication_single_primary_mode", "OFF"): (
+        "a primary does not see the open transactions of the others"
+    ),
+    ("read_only", "ON"): "a replica does not see the open transactions of its primary",
+    ("innodb_read_only", "ON"): "a replica does not see the open transactions of its primary",
+}
+# Whether a commit waits for the disk. Only MariaDB has the value 3. After a crash, a server rolls
+# back the transactions that its binary log lacks.
+_IS_DURABLE = "@@innodb_flush_log_at_trx_commit IN (1, 3) AND (@@log_bin = 0 OR @@sync_binlog = 1)"
+# Under these settings, reading a missing key does not lock the gap around it.
+_NO_GAP_LOCKS = (("transaction_isolation", "READ-COMMITTED"), ("tx_isolation", "READ-COMMITTED"))
+# Begins the ids that are no claims, but notes: primary.<origin>.<seconds since 1970>.
+_NOTE = "primary."
+_POLL_SECONDS = 0.02
+
+# The databases whose settings this process has checked. That takes longer than a whole claim, so
+# only probes and sweeps repeat it.
+_checked: set[str] = set()
+
+
+class _MySQL(Table):
+    """InnoDB keeps locks until the transaction ends, also those of an undone savepoint.
+
+    So probes do not queue for a lock, which could leave one on a gap and block other sign-ups. They
+    poll. Queries lock, because only then do they ignore the isolation level.
+
+    A replica has another origin than its primary. Each sweep therefore notes the origin in the
+    table, and a promoted replica accepts the origins that it finds there.
+    """
+
+    _QUOTE = "`"
+    _KEEP_EXISTING = "ON DUPLICATE KEY UPDATE id = id"
+    _BEFORE_READING = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+    _MEANINGS = {  # noqa: RUF012
+        "1062": Transaction.COMMITTED,  # ER_DUP_ENTRY
+        "1205": Transaction.OPEN,  # ER_LOCK_WAIT_TIMEOUT
+        "3572": Transaction.OPEN,  # ER_LOCK_NOWAIT
+    }
+    _SERVER_ID = "@@server_uuid"
+    _SHARED = "FOR SHARE"
+
+    def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
+        """Each commit is on disk, because `_describe` refuses other settings."""
+        with self._connection.atomic_statement():
+            found = self._select(among, f"{self._SHARED} SKIP LOCKED")
+        return [each for each in found if not each.startswith(_NOTE)]
+
+    def delete(self, claim_ids: Sequence[str]) -> None:
+        # A transaction that has probed an id keeps it locked. With several ids, a DELETE might scan
+        # the table, and wait for all open claims.
+        with self._connection.atomic():
+            for claim_id in self._select(claim_ids, "FOR UPDATE SKIP LOCKED"):
+                self.delete_one(claim_id)
+
+    def begin_sweep(self) -> None:
+        with self._connection.atomic():
+            self._check_settings()
+            own = f"{_NOTE}{self.origin()}."
+            (now,) = self._run("SELECT UNIX_TIMESTAMP()")
+            note = f"{own}{now}"
+            older = [each for each in self._notes() if each.startswith(own) and each < note]
+        with self._connection.atomic():
+            self._run(f"INSERT IGNORE INTO {self._name} (id) VALUES (:id)", id=note)
+        if older:
+            self.delete(older)
+
+    def require_transactions(self, table: str, schema: str | None) -> None:
+        sql = (
+            "SELECT engine FROM information_schema.tables "
+            f"WHERE table_schema = {':schema' if schema else 'DATABASE()'} AND table_name = :name"
+        )
+        for engine in self._run(sql, name=table, **({"schema": schema} if schema else {})):
+            _require_innodb(table, engine)
+
+    def has_new_identity(self) -> bool:
+        if self._identity:
+            return False
+        self._identity = "".join(self._run(f"{self._stored_identity} {self._SHARED}"))
+        return bool(self._identity)
+
+    def _check_settings(self) -> bool:
+        """Raises `ConfigError` for an unsafe setting. Returns True if queries lock gaps."""
+        pairs = ", ".join(f"('{name}', '{value}')" for name, value in (*_UNSAFE, *_NO_GAP_LOCKS))
+        found = self._run(f"SHOW VARIABLES WHERE (Variable_name, Value) IN ({pairs})")
+        for (name, value), reason in _UNSAFE.items():
+            if name in found:
+                raise ConfigError(
+                    f"claims are not safe with {name} = {value}, because {reason}; use a single "
+                    "primary without this setting"
+                )
+        return not found
+
+    @cached_property
+    def _locks_gaps(self) -> bool:
+        return self._check_settings()
+
+    def _describe(self) -> str:
+        """It begins with the time at which this server created the table."""
+        sql = (
+            f"SELECT CONCAT_WS('/', HEX(COALESCE(({self._stored_identity}), '')), {_IS_DURABLE}, "
+            f"engine, FLOOR(UNIX_TIMESTAMP(create_time)), {self._SERVER_ID}) "
+            "FROM information_schema.tables WHERE table_schema = :schema AND table_name = :name"
+        )  # without HEX, the collations could conflict
+        with needing(self._state):
+            rows = self._run(sql, schema=self._schema, name=TABLE)
+        for found in rows:
+            identity, is_durable, engine, description = f"{found}/{self._schema}".split("/", 3)
+            self._identity = self._identity or bytes.fromhex(identity).decode()
+            if is_durable != "1":
+                _refuse_lost_commits(
+                    "set innodb_flush_log_at_trx_commit = 1 and, with a binary log, sync_binlog = 1"
+                )
+            _require_innodb(TABLE, engine)
+            if description not in _checked:
+                self._check_settings()
+                _checked.add(description)
+            return description
+        raise self._missing()
+
+    def _is_own(self, origin: str) -> bool:
+        """A note that is older than this server's table came with a dump, not by replication."""
+        if super()._is_own(origin):
+            return True
+        created = int(self._describe().partition("/")[0])
+        return any(
+            noted == origin and int(seconds) > created
+            for _, noted, seconds in (each.split(".") for each in self._notes())
+        )
+
+    def _notes(self) -> Sequence[str]:
+        # At SERIALIZABLE, a query without a lock would wait.
+        sql = f"SELECT id FROM {self._name} WHERE id LIKE :notes {self._SHARED} SKIP LOCKED"
+        return self._run(sql, notes=f"{_NOTE}%")
+
+    def _probe(self, claim_id: str, until: float) -> Transaction:
+        # No savepoint: an error undoes only its statement, or after a deadlock, everything.
+        is_inside = self._connection.in_transaction
+        with nullcontext() if is_inside else self._connection.atomic():
+            attempt = self._by_insert if self._locks_gaps and is_inside else self._by_query
+            while True:
+                try:
+                    return attempt(claim_id)
+                except Exception as error:  # noqa: BLE001  # those of any database driver
+                    found = self._meaning(error)
+                if found is not Transaction.OPEN or time.monotonic() >= until:
+                    return found
+                self._run(f"DO SLEEP({_POLL_SECONDS})")  # so that an event loop continues
+
+    def _by_query(self, claim_id: str) -> Transaction:
+        if self._select([claim_id], f"{self._SHARED} NOWAIT"):
+            return Transaction.COMMITTED
+        return self._without_id(claim_id)
+
+    def _by_insert(self, claim_id: str) -> Transaction:
+        """It locks no gap, unlike a query. But MySQL waits for at least a second."""
+        (before,) = self._run("SELECT @@innodb_lock_wait_timeout")
+        self._run("SET innodb_lock_wait_timeout = 0")
+        try:
+            self.insert(claim_id)
+        finally:
+            self._run(f"SET innodb_lock_wait_timeout = {before}")
+        self.delete_one(claim_id)  # undoing the insert would lock the gap
+        return self._without_id(claim_id)
+
+    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+        return bool(open_ids) and self._locks_gaps and self._connection.in_transaction
+
+
+class _MariaDB(_MySQL):
+    _SERVER_ID = "@@server_id, @@hostname, @@port"
+    _SHARED = "LOCK IN SHARE MODE"
+
+
+def _require_innodb(table: str, engine: str | None) -> None:
+    if engine != "InnoDB":
+        raise ConfigError(
+            f"the table {table} does not use InnoDB, so a rollback may not undo its changes; run: "
+            f"ALTER TABLE {table} ENGINE=InnoDB"
+        )
+
+
+# -- all kinds ------------------------------------------------------------------------------------
+
+_TABLES: Mapping[str, type[Table]] = {
+    "postgresql": _PostgreSQL,
+    "mysql": _MySQL,
+    "mariadb": _MariaDB,
+    "sqlite": _SQLite,
+}
+# The databases on which all results of a probe are tested.
+VENDORS = tuple(_TABLES)
+
+
+def table_of(connection: Connection) -> Table:
+    """Returns the table of claims. Raises `ConfigError` for an unknown vendor or a bad schema."""
+    check_vendor(connection.vendor)
+    return _TABLES[connection.vendor](connection)
+
+
+def check_vendor(vendor: str) -> None:
+    """Raises `ConfigError` unless the kind of a database is one of `VENDORS`."""
+    if vendor not in VENDORS:
+        raise ConfigError(
+            f"claims are not tested on {vendor}; use PostgreSQL, MySQL, MariaDB or SQLite"
+        )
+
+
+def check_schema(schema: object) -> None:
+    """Raises `ConfigError` unless the name of a schema can be used for the table of claims."""
+    if schema == "":  # as on MySQL, if the settings of the connection name no database
+        raise ConfigError(
+            f"the schema or database that has the table {TABLE} is unknown; give it to {_SETTINGS}"
+        )
+    if not isinstance(schema, str) or not _SCHEMA.fullmatch(schema):
+        raise ConfigError(
+            f"the schema for the table of claims is called {schema!r}; use 1 to 64 characters "
+            "without quotes, ':', '%' and '\\'"
+        )
+
+
+def lock_sqlite(connection: Connection) -> None:
+    """Locks an SQLite database until the transaction ends. Does nothing on the others.
+
+    Call it before reading: SQLite has no row locks, and does not wait for its lock after a read.
+    """
+    if connection.vendor == "sqlite":
+        _SQLite(connection).lock()
+
+
+@contextmanager
+def needing(table: str) -> Iterator[None]:
+    """Raises `ConfigError` if the block fails because one of namestore's tables is missing."""
+    try:
+        yield
+    except Exception as error:  # those of any database driver
+        if code_of(error) not in MISSING:
+            raise
+        raise ConfigError(
+            f"the table {table} is missing; create it beside {TABLE}, or run your migrations"
+        ) from error
+
+
+def _refuse_lost_commits(remedy: str) -> None:
+    if not _test_registries.OPEN:  # a registry for tests does not survive a crash either
+        raise ConfigError(
+            "this database does not write each commit to disk, so a crash could bring back a row "
+            f"whose name is free; {remedy}"
+        )
+
+
+def _hashed(description: str) -> str:
+    return hashlib.sha256(description.encode()).hexdigest()[:12]
+
+
+def _among(claim_ids: Sequence[str] | None) -> tuple[str, dict[str, str]]:
+    if claim_ids is None:
+        return "", {}
+    parameters = {f"id{place}": claim_id for place, claim_id in enumerate(claim_ids)}
+    return f" WHERE id IN ({', '.join(f':{name}' for name in parameters)})", parameters
+
+
+def code_of(error: BaseException | None) -> str:
+    """Returns the code of a driver's error; may be empty."""
+    while error is not None:
+        if error.args and isinstance(error.args[0], int):  # the drivers of MySQL
+            return str(error.args[0])
+        for attribute in ("sqlstate", "pgcode", "sqlite_errorname"):
+            if code := getattr(error, attribute, None):
+                return str(code)
+        error = error.__cause__
+    return ""

@@ -1,3 +1,0 @@
-"""Replication: the Raft algorithm, its transport, and `Engine`, the interface for the server."""
-
-from namestore._needs import server_packages  # noqa: F401

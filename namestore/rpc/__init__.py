@@ -1,1 +1,0 @@
-"""Conversion between protobuf messages and the core's types, and between errors and gRPC status."""

@@ -1,3 +1,0 @@
-"""A node's storage: the Raft log (WAL), the state in RocksDB, and the data directory of both."""
-
-from namestore._needs import server_packages  # noqa: F401
