@@ -1,7 +1,7 @@
 """The table of claims in each kind of database, and what it tells about a claim's transaction.
 
 Invariants: every statement names the table with its schema, so all tenants of a database share it.
-A missing id means a rollback only in the database that made the claim. `Table.committed`
+A missing id means a rollback only in the database that made the claim. `ClaimsTable.committed`
 returns an id only when a crash cannot undo its commit.
 """
 
@@ -83,7 +83,7 @@ class Connection(Protocol):
         ...
 
 
-class Transaction(Enum):
+class TransactionState(Enum):
     """What became of the transaction of a claim."""
 
     OPEN = auto()
@@ -92,7 +92,7 @@ class Transaction(Enum):
     ELSEWHERE = auto()  # in another database with the same name
 
 
-class Table(ABC):
+class ClaimsTable(ABC):
     """The table of claims, for one operation on one connection. `table_of` creates it.
 
     The registry binds a label to the *identity* of the database. The *origin* of the table tells
@@ -100,7 +100,7 @@ class Table(ABC):
     """
 
     # What the code of an error of a probe says about the transaction.
-    _MEANINGS: Mapping[str, Transaction]
+    _MEANINGS: Mapping[str, TransactionState]
     _SCHEMA_DEFAULT = ""
     _QUOTE = '"'
     _KEEP_EXISTING = "ON CONFLICT DO NOTHING"
@@ -207,17 +207,21 @@ class Table(ABC):
         with self._connection.atomic_statement():
             self._run(f"DELETE FROM {self._name}{condition}", **parameters)
 
-    def probe(self, claim_ids: Sequence[str], until: float = 0) -> dict[Transaction, list[str]]:
+    def probe(
+        self, claim_ids: Sequence[str], until: float = 0
+    ) -> dict[TransactionState, list[str]]:
         """Finds out what became of the transactions of claims.
 
         Args:
             claim_ids: The claims.
             until: How long to wait for open transactions, by `time.monotonic`.
         """
-        found: dict[Transaction, list[str]] = {state: [] for state in Transaction}
+        found: dict[TransactionState, list[str]] = {state: [] for state in TransactionState}
         for claim_id in claim_ids:
-            is_busy = self._is_busy(found[Transaction.OPEN])
-            found[Transaction.OPEN if is_busy else self._probe(claim_id, until)].append(claim_id)
+            is_busy = self._is_busy(found[TransactionState.OPEN])
+            found[TransactionState.OPEN if is_busy else self._probe(claim_id, until)].append(
+                claim_id
+            )
         return found
 
     def begin_sweep(self) -> None:
@@ -232,7 +236,7 @@ class Table(ABC):
     def _describe(self) -> str:
         """Returns what `origin` hashes. It is not stored, because copies would have it too."""
 
-    def _probe(self, claim_id: str, until: float) -> Transaction:
+    def _probe(self, claim_id: str, until: float) -> TransactionState:
         """Tries to insert the id. A query could not tell an open transaction from a rollback."""
         try:
             # The inner savepoint also protects a connection in autocommit, which would keep the id.
@@ -254,15 +258,15 @@ class Table(ABC):
         del open_ids
         return False
 
-    def _without_id(self, claim_id: str) -> Transaction:
+    def _without_id(self, claim_id: str) -> TransactionState:
         origin, has_origin, rest = claim_id.partition(".")  # other programs may use none
         is_own = not has_origin or self._is_own(origin) or rest.split(".")[0] in self.replaced
-        return Transaction.ROLLED_BACK if is_own else Transaction.ELSEWHERE
+        return TransactionState.ROLLED_BACK if is_own else TransactionState.ELSEWHERE
 
     def _is_own(self, origin: str) -> bool:
         return origin == self.origin()
 
-    def _meaning(self, error: Exception) -> Transaction:
+    def _meaning(self, error: Exception) -> TransactionState:
         found = self._MEANINGS.get(code_of(error))
         if found is None:
             raise error
@@ -286,13 +290,13 @@ class Undo(Exception):  # not an error
     """Rolls back the `atomic` block of a probe or a trial."""
 
 
-class _PostgreSQL(Table):
+class _PostgreSQL(ClaimsTable):
     _SCHEMA_DEFAULT = "public"
     _BEFORE_READING = "SET LOCAL row_security = off"
     _MEANINGS = {  # noqa: RUF012  # PostgreSQL's manual, appendix A
-        "23505": Transaction.COMMITTED,  # unique_violation
-        "55P03": Transaction.OPEN,  # lock_not_available
-        "40P01": Transaction.OPEN,  # deadlock_detected: that transaction waits for this one
+        "23505": TransactionState.COMMITTED,  # unique_violation
+        "55P03": TransactionState.OPEN,  # lock_not_available
+        "40P01": TransactionState.OPEN,  # deadlock_detected: that transaction waits for this one
     }
 
     def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
@@ -333,19 +337,19 @@ class _PostgreSQL(Table):
             return f"{found}/{self._schema}"
         raise self._missing()
 
-    def _probe(self, claim_id: str, until: float) -> Transaction:
+    def _probe(self, claim_id: str, until: float) -> TransactionState:
         with self._connection.atomic():
             if self.has(claim_id):  # a failed insert would be an error in the server's log
-                return Transaction.COMMITTED
+                return TransactionState.COMMITTED
         return super()._probe(claim_id, until)
 
-    def _without_id(self, claim_id: str) -> Transaction:
+    def _without_id(self, claim_id: str) -> TransactionState:
         """Leaves the claims of this database's triggers to their agents, which have their ids."""
         found = super()._without_id(claim_id)
-        if found is Transaction.ELSEWHERE:
+        if found is TransactionState.ELSEWHERE:
             of_triggers = self._describe().removesuffix(self._schema) + PROTECT_SCHEMA
             if claim_id.startswith(f"{_hashed(of_triggers)}."):
-                return Transaction.OPEN
+                return TransactionState.OPEN
         return found
 
     def _limit_waiting(self, until: float) -> None:
@@ -353,14 +357,14 @@ class _PostgreSQL(Table):
         self._run(f"SET LOCAL lock_timeout = {wait_ms}")
 
 
-class _SQLite(Table):
+class _SQLite(ClaimsTable):
     """SQLite locks the whole database, so any writer makes all claims look open."""
 
     _SCHEMA_DEFAULT = "main"
     _MEANINGS = {  # noqa: RUF012  # by the name of the extended result code
-        "SQLITE_CONSTRAINT_PRIMARYKEY": Transaction.COMMITTED,
-        "SQLITE_BUSY": Transaction.OPEN,
-        "SQLITE_BUSY_SNAPSHOT": Transaction.OPEN,
+        "SQLITE_CONSTRAINT_PRIMARYKEY": TransactionState.COMMITTED,
+        "SQLITE_BUSY": TransactionState.OPEN,
+        "SQLITE_BUSY_SNAPSHOT": TransactionState.OPEN,
     }
 
     def lock(self) -> None:
@@ -436,7 +440,7 @@ _POLL_SECONDS = 0.02
 _checked: set[str] = set()
 
 
-class _MySQL(Table):
+class _MySQL(ClaimsTable):
     """InnoDB keeps locks until the transaction ends, also those of an undone savepoint.
 
     So probes do not queue for a lock, which could leave one on a gap and block other sign-ups. They
@@ -450,9 +454,9 @@ class _MySQL(Table):
     _KEEP_EXISTING = "ON DUPLICATE KEY UPDATE id = id"
     _BEFORE_READING = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
     _MEANINGS = {  # noqa: RUF012
-        "1062": Transaction.COMMITTED,  # ER_DUP_ENTRY
-        "1205": Transaction.OPEN,  # ER_LOCK_WAIT_TIMEOUT
-        "3572": Transaction.OPEN,  # ER_LOCK_NOWAIT
+        "1062": TransactionState.COMMITTED,  # ER_DUP_ENTRY
+        "1205": TransactionState.OPEN,  # ER_LOCK_WAIT_TIMEOUT
+        "3572": TransactionState.OPEN,  # ER_LOCK_NOWAIT
     }
     _SERVER_ID = "@@server_uuid"
     _SHARED = "FOR SHARE"
@@ -550,7 +554,7 @@ class _MySQL(Table):
         sql = f"SELECT id FROM {self._name} WHERE id LIKE :notes {self._SHARED} SKIP LOCKED"
         return self._run(sql, notes=f"{_NOTE}%")
 
-    def _probe(self, claim_id: str, until: float) -> Transaction:
+    def _probe(self, claim_id: str, until: float) -> TransactionState:
         # No savepoint: an error undoes only its statement, or after a deadlock, everything.
         is_inside = self._connection.in_transaction
         with nullcontext() if is_inside else self._connection.atomic():
@@ -560,16 +564,16 @@ class _MySQL(Table):
                     return attempt(claim_id)
                 except Exception as error:  # noqa: BLE001  # those of any database driver
                     found = self._meaning(error)
-                if found is not Transaction.OPEN or time.monotonic() >= until:
+                if found is not TransactionState.OPEN or time.monotonic() >= until:
                     return found
                 self._run(f"DO SLEEP({_POLL_SECONDS})")  # so that an event loop continues
 
-    def _by_query(self, claim_id: str) -> Transaction:
+    def _by_query(self, claim_id: str) -> TransactionState:
         if self._select([claim_id], f"{self._SHARED} NOWAIT"):
-            return Transaction.COMMITTED
+            return TransactionState.COMMITTED
         return self._without_id(claim_id)
 
-    def _by_insert(self, claim_id: str) -> Transaction:
+    def _by_insert(self, claim_id: str) -> TransactionState:
         """It locks no gap, unlike a query. But MySQL waits for at least a second."""
         (before,) = self._run("SELECT @@innodb_lock_wait_timeout")
         self._run("SET innodb_lock_wait_timeout = 0")
@@ -599,7 +603,7 @@ def _require_innodb(table: str, engine: str | None) -> None:
 
 # -- all kinds ------------------------------------------------------------------------------------
 
-_TABLES: Mapping[str, type[Table]] = {
+_TABLES: Mapping[str, type[ClaimsTable]] = {
     "postgresql": _PostgreSQL,
     "mysql": _MySQL,
     "mariadb": _MariaDB,
@@ -609,7 +613,7 @@ _TABLES: Mapping[str, type[Table]] = {
 VENDORS = tuple(_TABLES)
 
 
-def table_of(connection: Connection) -> Table:
+def table_of(connection: Connection) -> ClaimsTable:
     """Returns the table of claims. Raises `ConfigError` for an unknown vendor or a bad schema."""
     check_vendor(connection.vendor)
     return _TABLES[connection.vendor](connection)
