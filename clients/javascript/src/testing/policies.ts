@@ -1,6 +1,7 @@
 /** The part of a policy that the registry in memory has. See docs/policies.md. */
 
 import { ConfigError } from "../errors.js";
+import { LOCAL_PART_BYTES_MAX } from "../malformed.js";
 
 /** A policy as the HTTP API takes it, with only these settings. */
 export interface TestPolicy {
@@ -22,8 +23,6 @@ export interface Spelled {
   /** True if it is no name under any policy. */
   isMalformed?: boolean;
 }
-
-const LOCAL_PART_BYTES_MAX = 512;
 
 // `override` passes `start`, but not `pattern`.
 const PRESETS = {
