@@ -63,7 +63,8 @@ test("an origin has the documented identity", async () => {
 
 test("Latin titles give the slugs that Python gives", () => {
   for (const [title, slugs] of Object.entries(JSON.parse(process.env.SLUGS))) {
-    const masked = (all) => all.map((each) => each.replace(/\b[0-9a-f]{4,40}$/, (sha) => sha.length));
+    const masked = (all) =>
+      all.map((each) => each.replace(/\b[0-9a-f]{4,40}$/, (sha) => sha.length));
     assert.deepEqual(masked(slugCandidates("", () => title)), masked(slugs));
   }
 });
