@@ -92,7 +92,7 @@ agents: {}
 
 # -- image and certificates ------------------------------------------------------------------------
 
-# Build the image with deploy/Containerfile and push it to your registry.
+# Name the image of a release, or one that you built with deploy/Containerfile: docs/guides/production.md.
 image:
   repository: namestore
   tag: "" # the version of the chart's application
