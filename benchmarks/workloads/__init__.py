@@ -1,1 +1,0 @@
-"""The workloads, one module for each kind."""
