@@ -206,7 +206,17 @@ class PolicyDetails(_message.Message):
     CHARACTER_FIELD_NUMBER: _builtins.int
     ALLOWED_FIELD_NUMBER: _builtins.int
     rule: _builtins.str
-    """Narrows the reason, such as HYPHENS for BAD_FORM: see docs/errors.md. More may be added."""
+    """Narrows the reason. More may be added: for an unknown rule, use your message for its reason.
+
+    - TOO_LONG: BYTES, or EMAIL_LOCAL_BYTES for the part before the @.
+    - MIXED_SCRIPTS: DIGITS, if the name has digits of two scripts.
+    - BAD_FORM: FIRST_CHARACTER and LAST_CHARACTER (see `character`); NEEDS_LETTER;
+      NEEDS_LETTER_OR_DIGIT; HYPHENS (first, last or twice in a row); DIRECTIONS (mixed writing
+      directions); EMAIL_ADDRESS; EMAIL_DOMAIN; EMAIL_DOTS (a stray dot before the @); SCOPE (the
+      name has none); NEW_POLICY (the policy that is being applied spells it differently).
+    - RESERVED_WORD: LOOK_ALIKE, PREFIX or SUFFIX, if the name looks like, begins with or ends with
+      the word in `in_way`; URL, if it contains that text, which has a meaning in a URL.
+    """
     limit: _builtins.int
     """TOO_SHORT and TOO_LONG: the smallest or largest number of characters; of bytes of UTF-8 if
     `rule` is BYTES.

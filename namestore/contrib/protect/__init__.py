@@ -1,4 +1,4 @@
-"""Lets PostgreSQL enforce the registry for every writer; see docs/decisions/triggers.md.
+"""Lets PostgreSQL enforce the registry for every writer; see design/triggers.md.
 
 `install` creates the objects of the SQL files and the triggers of `columns`, and `rows` registers
 the existing names. The triggers call an `agent`, which claims in `calls` and settles in `settler`.
