@@ -1,1 +1,1 @@
-"""A site whose accounts lie in a CRDT: see docs/guides/crdt.md."""
+"""A site whose accounts lie in a CRDT: see docs/guides/eventually-consistent-stores.md."""

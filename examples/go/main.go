@@ -5,7 +5,7 @@
 //
 // One call is enough here, because the program writes nothing else. Do not register a name and then
 // write a row or a document: a crash or a pause in between loses the name, or gives it two owners.
-// docs/guides/other-languages.md says which protocol to follow instead.
+// docs/how-it-works.md says which way to follow instead.
 package main
 
 import (
