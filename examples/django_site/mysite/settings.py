@@ -31,7 +31,7 @@ TEMPLATES = [
         },
     }
 ]
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3"}}
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": BASE_DIR / "db.sqlite3"}}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 ROOT_URLCONF = "mysite.urls"
 STATIC_URL = "static/"
@@ -54,4 +54,5 @@ AUTHENTICATION_BACKENDS = ["namestore.contrib.django.auth.ModelBackend"]
 REGIONS = {"eu": "http://eu.localhost:8001", "us": "http://us.localhost:8002"}
 REGION = os.environ.get("REGION", "eu")
 NAMESTORE["DATABASE"] = REGION
-DATABASES["default"]["NAME"] = BASE_DIR / f"{REGION}.sqlite3"
+if REGION == "us":
+    DATABASES["default"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": BASE_DIR / "us.sqlite3"}

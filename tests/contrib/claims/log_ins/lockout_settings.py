@@ -44,5 +44,5 @@ AXES_FAILURE_LIMIT = 3
 AXES_LOCKOUT_PARAMETERS = ["username"]
 SILENCED_SYSTEM_CHECKS = ["axes.W006"]  # no limit for addresses, which would hide that for names
 
-globals().update(settings_in("django-log-ins.md", "ACCOUNT_ADAPTER"))
-globals().update(settings_in("django-log-ins.md", "AXES_USERNAME_CALLABLE"))
+globals().update(settings_in("django-forms.md", "ACCOUNT_ADAPTER"))
+globals().update(settings_in("django-forms.md", "AXES_USERNAME_CALLABLE"))

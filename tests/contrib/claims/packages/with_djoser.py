@@ -18,7 +18,7 @@ class User(AbstractAccount):
 def run(held):
     hashers = ["django.contrib.auth.hashers.MD5PasswordHasher"]
     given = {"ROOT_URLCONF": "djoser.urls", "ALLOWED_HOSTS": ["*"], "PASSWORD_HASHERS": hashers}
-    override_settings(**given, **settings_in("other-packages.md", "REST_FRAMEWORK")).enable()
+    override_settings(**given, **settings_in("django-forms.md", "REST_FRAMEWORK")).enable()
     from django.contrib.auth.tokens import default_token_generator
     from djoser.utils import encode_uid
     from rest_framework.test import APIClient

@@ -108,7 +108,7 @@ def late_errors(shop):
 
 
 def run(held):
-    override_settings(**settings_in("other-packages.md", "REST_FRAMEWORK")).enable()
+    override_settings(**settings_in("django-forms.md", "REST_FRAMEWORK")).enable()
     client().put_namespace("shop", PRESETS["username"])
     client().put_namespace("page", policy_from({"preset": "slug", "scoped": True}))
     shop, other = Shop.objects.create(name="acme"), Shop.objects.create(name="other-shop")

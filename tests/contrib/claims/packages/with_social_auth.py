@@ -27,7 +27,7 @@ def log_in(login):
 
 
 def run(held):
-    override_settings(**settings_in("other-packages.md", "SOCIAL_AUTH_PIPELINE")).enable()
+    override_settings(**settings_in("life-of-an-account.md", "SOCIAL_AUTH_PIPELINE")).enable()
     names = client()
     names.put_namespace("user", PRESETS["username"])
     elsewhere = ["user:alice", "user:alice2", f"user:{'x' * 30}"]
