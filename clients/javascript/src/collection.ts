@@ -1,5 +1,5 @@
 /**
- * A store with its identity, which begins the ids of its claims. See docs/documents.md.
+ * A store with its identity, which begins the ids of its claims. See docs/claims.md.
  *
  * Invariant: `read` returns no document whose stamp comes from another collection.
  */

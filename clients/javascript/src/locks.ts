@@ -1,5 +1,5 @@
 /**
- * Locks the ids of a sign-up's claims in MongoDB. See docs/documents.md.
+ * Locks the ids of a sign-up's claims in MongoDB. See "Sign-ups" in docs/claims.md.
  *
  * Invariant: a transaction is never repeated, because a sweep may have rolled its claims back.
  */

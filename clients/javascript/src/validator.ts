@@ -1,5 +1,5 @@
 /**
- * What makes MongoDB refuse other writers. See "Protection" in docs/documents.md.
+ * What makes MongoDB refuse other writers. Python's contrib/documents/_validator.py explains it.
  *
  * Invariant: Python builds the same rules, so either language can repeat or undo the other's work.
  */
