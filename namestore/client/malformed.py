@@ -1,8 +1,8 @@
 """Refuses a new name whose local part no policy can allow, such as an empty one.
 
 A node answers such a name with an error for the whole request. But visitors type local parts, so
-the client gives the refusal that `check` gives. A wrong namespace is the programmer's mistake, and
-stays an error.
+the client gives the refusal that `check` gives, and a look-up finds nothing. A wrong namespace is
+the programmer's mistake, and stays an error.
 """
 
 from __future__ import annotations
