@@ -15,7 +15,7 @@ import { CollectionLabel } from "./label.js";
 import { heal, type ReconcileOptions, reconcile } from "./reconcile.js";
 import type { Report } from "./report.js";
 import { slugCandidates } from "./slugs.js";
-import { type Change, GRACE_MS, type Plan, rowsOf, Stamps, type Swept } from "./stamps.js";
+import { type FieldChange, GRACE_MS, type Plan, rowsOf, Stamps, type Swept } from "./stamps.js";
 import type { Document, Store } from "./store.js";
 import { watchedBy } from "./testing/watched.js";
 import { checkKeys } from "./transport.js";
@@ -287,7 +287,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     const field = others.find((path) => path in key);
     if (field) throw new InvalidRequest(`${field} is in the key, so it cannot change`, { field });
     // In the order of `fields`, so that one of two sign-ups with the same names gets all of them.
-    const changes = this.fields.flatMap((field): Change[] => {
+    const changes = this.fields.flatMap((field): FieldChange[] => {
       const { path, scope, isSlug } = field;
       if (!(path in given) && !(scope && others.includes(scope))) return [];
       field.check(after);

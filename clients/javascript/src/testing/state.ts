@@ -8,7 +8,7 @@ import type { NameRecord, OpenClaim } from "../api.js";
 import { type Policies, type Spelled, spell } from "./policies.js";
 
 /** A document, or a holder without a database. */
-export interface Row {
+export interface HolderRow {
   owner: string;
   database: string;
 }
@@ -16,7 +16,7 @@ export interface Row {
 type Sharer = NameRecord["sharedWith"][number];
 
 /** What a claim does to one name. */
-interface Mark extends Row {
+interface Mark extends HolderRow {
   claimId: string;
   /** The spelling that the row takes. Undefined: it gives the name up. */
   takes: string | undefined;
@@ -96,13 +96,13 @@ export class State {
   }
 
   /** Returns whether a row was the last to have exactly this name. The policy then allows it. */
-  hadLast({ name, displayName }: Spelled, { owner, database }: Row): boolean {
+  hadLast({ name, displayName }: Spelled, { owner, database }: HolderRow): boolean {
     const last = this.#former.get(name);
     return last?.owner === owner && last.database === database && last.displayName === displayName;
   }
 
   /** Returns whether a row may claim `name`, if it gives up `old` and these claims commit. */
-  mayClaim(name: string, old: string, { owner }: Row, follows: readonly string[]): boolean {
+  mayClaim(name: string, old: string, { owner }: HolderRow, follows: readonly string[]): boolean {
     const record = this.record(name);
     if (!record) return true;
     if (record.expireTime) return owner !== "" && record.owner === owner;
@@ -115,7 +115,7 @@ export class State {
   /** Marks a name for which `mayClaim` holds, and the old one. Returns the new name's record. */
   claim(
     claimId: string,
-    row: Row,
+    row: HolderRow,
     taken: Spelled | undefined,
     old: string,
   ): NameRecord | undefined {
@@ -159,7 +159,7 @@ export class State {
     if (before && !marks.length) {
       this.put({ ...settled, ...(before.expireTime && { expireTime: before.expireTime }) });
     } else if (record.sharedWith.length) {
-      const spelling = ({ owner }: Row) =>
+      const spelling = ({ owner }: HolderRow) =>
         marks.findLast((mark) => mark.owner === owner && mark.takes)?.takes ??
         (record.sharedWith.find((row) => row.owner === owner) ?? record).displayName;
       this.#leaveTo(
@@ -206,7 +206,10 @@ export class State {
 }
 
 /** Returns the rows that may have a name, however its open claims end. Oldest first. */
-function possibleRows({ record, before, marks }: Holding, follows: readonly string[] = []): Row[] {
+function possibleRows(
+  { record, before, marks }: Holding,
+  follows: readonly string[] = [],
+): HolderRow[] {
   const first = record.pending ? before : record;
   const databases = [...(record.movingFrom ? [record.movingFrom] : []), record.database];
   const wasHeld = first && !first.expireTime;
@@ -214,7 +217,7 @@ function possibleRows({ record, before, marks }: Holding, follows: readonly stri
   rows.push(...record.sharedWith);
   for (const { claimId, owner, database, takes, committed } of marks) {
     if (!takes && !committed && !follows.includes(claimId)) continue;
-    const isSame = (row: Row) => row.owner === owner && row.database === database;
+    const isSame = (row: HolderRow) => row.owner === owner && row.database === database;
     rows = rows.filter((row) => (row.owner !== owner || row.database) && (takes || !isSame(row)));
     if (takes && !rows.some(isSame)) rows.push({ owner, database });
   }
@@ -222,7 +225,12 @@ function possibleRows({ record, before, marks }: Holding, follows: readonly stri
 }
 
 /** Returns a record with this owner and spelling, and with the databases of the owner's rows. */
-function held(record: NameRecord, owner: string, displayName: string, rows: Row[]): NameRecord {
+function held(
+  record: NameRecord,
+  owner: string,
+  displayName: string,
+  rows: HolderRow[],
+): NameRecord {
   const databases = rows.filter((row) => row.owner === owner).map((row) => row.database);
   const database = databases.pop() ?? "";
   const payload = owner === record.owner ? record.payload : "";
