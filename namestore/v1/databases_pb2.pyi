@@ -221,7 +221,7 @@ class Database(_message.Message):
     identity: _builtins.str
     """The database that has the label; see ClaimRequest. Empty: the label is not bound."""
     position: _builtins.int
-    """The last `position` that the holder has reported."""
+    """The last `position` that the database has reported."""
     pending: _builtins.int
     """Only in lists: its claims that are not settled, and its shared names. The node counts the first
     100,000 of each in the registry.

@@ -79,9 +79,10 @@ class DatabasesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReportDatabase(self, request, context):
-        """Reports a sweep, a comparison or the namespaces of a database. An agent's report can take the
-        label over for its server. It causes no event, works while the cluster is closed, and is safe to
-        repeat. Errors: WRONG_DATABASE; INVALID_ARGUMENT if another label has an owner prefix.
+        """Reports a sweep, a comparison or the namespaces of a database. It binds a label that is free.
+        It causes no event, works while the cluster is closed, and is safe to repeat. Errors:
+        WRONG_DATABASE; INVALID_ARGUMENT if another label has an owner prefix, or the label has too many
+        namespaces.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -42,9 +42,10 @@ class DatabasesStub:
     the rights `register` and `list`, and `claim` for the database. Repeating it is safe.
     """
     ReportDatabase: _grpc.UnaryUnaryMultiCallable[_databases_pb2.ReportDatabaseRequest, _databases_pb2.Database]
-    """Reports a sweep, a comparison or the namespaces of a database. An agent's report can take the
-    label over for its server. It causes no event, works while the cluster is closed, and is safe to
-    repeat. Errors: WRONG_DATABASE; INVALID_ARGUMENT if another label has an owner prefix.
+    """Reports a sweep, a comparison or the namespaces of a database. It binds a label that is free.
+    It causes no event, works while the cluster is closed, and is safe to repeat. Errors:
+    WRONG_DATABASE; INVALID_ARGUMENT if another label has an owner prefix, or the label has too many
+    namespaces.
     """
     ListDatabases: _grpc.UnaryUnaryMultiCallable[_databases_pb2.ListDatabasesRequest, _databases_pb2.ListDatabasesResponse]
     """Lists the known databases by label. The answer is linearizable."""
@@ -68,9 +69,10 @@ class DatabasesAsyncStub(DatabasesStub):
     the rights `register` and `list`, and `claim` for the database. Repeating it is safe.
     """
     ReportDatabase: _aio.UnaryUnaryMultiCallable[_databases_pb2.ReportDatabaseRequest, _databases_pb2.Database]  # type: ignore[assignment]
-    """Reports a sweep, a comparison or the namespaces of a database. An agent's report can take the
-    label over for its server. It causes no event, works while the cluster is closed, and is safe to
-    repeat. Errors: WRONG_DATABASE; INVALID_ARGUMENT if another label has an owner prefix.
+    """Reports a sweep, a comparison or the namespaces of a database. It binds a label that is free.
+    It causes no event, works while the cluster is closed, and is safe to repeat. Errors:
+    WRONG_DATABASE; INVALID_ARGUMENT if another label has an owner prefix, or the label has too many
+    namespaces.
     """
     ListDatabases: _aio.UnaryUnaryMultiCallable[_databases_pb2.ListDatabasesRequest, _databases_pb2.ListDatabasesResponse]  # type: ignore[assignment]
     """Lists the known databases by label. The answer is linearizable."""
@@ -103,9 +105,10 @@ class DatabasesServicer(metaclass=_abc_1.ABCMeta):
         request: _databases_pb2.ReportDatabaseRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_databases_pb2.Database, _abc.Awaitable[_databases_pb2.Database]]:
-        """Reports a sweep, a comparison or the namespaces of a database. An agent's report can take the
-        label over for its server. It causes no event, works while the cluster is closed, and is safe to
-        repeat. Errors: WRONG_DATABASE; INVALID_ARGUMENT if another label has an owner prefix.
+        """Reports a sweep, a comparison or the namespaces of a database. It binds a label that is free.
+        It causes no event, works while the cluster is closed, and is safe to repeat. Errors:
+        WRONG_DATABASE; INVALID_ARGUMENT if another label has an owner prefix, or the label has too many
+        namespaces.
         """
 
     @_abc_1.abstractmethod
