@@ -217,6 +217,7 @@ class Database(_message.Message):
     SERVERS_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     IS_CLOSED_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     label: _builtins.str
     identity: _builtins.str
     """The database that has the label; see ClaimRequest. Empty: the label is not bound."""
@@ -231,6 +232,10 @@ class Database(_message.Message):
     """The revision of this answer."""
     is_closed: _builtins.bool
     """Whether the cluster is closed."""
+    gaps: _builtins.int
+    """The number of gaps that an agent reported with the last sweep. A gap is a reason why rows may
+    lack their names, such as a missing trigger. The agent's /healthz describes each gap.
+    """
     @_builtins.property
     def create_time(self) -> _timestamp_pb2.Timestamp: ...
     @_builtins.property
@@ -272,10 +277,11 @@ class Database(_message.Message):
         servers: _abc.Iterable[Global___Sighting] | None = ...,
         revision: _builtins.int = ...,
         is_closed: _builtins.bool = ...,
+        gaps: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "last_report", b"last_report", "last_sweep", b"last_sweep"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "identity", b"identity", "is_closed", b"is_closed", "label", b"label", "last_report", b"last_report", "last_sweep", b"last_sweep", "namespaces", b"namespaces", "pending", b"pending", "position", b"position", "refused", b"refused", "replaced", b"replaced", "revision", b"revision", "servers", b"servers", "shared", b"shared"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_time", b"create_time", "gaps", b"gaps", "identity", b"identity", "is_closed", b"is_closed", "label", b"label", "last_report", b"last_report", "last_sweep", b"last_sweep", "namespaces", b"namespaces", "pending", b"pending", "position", b"position", "refused", b"refused", "replaced", b"replaced", "revision", b"revision", "servers", b"servers", "shared", b"shared"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -445,6 +451,7 @@ class ReportDatabaseRequest(_message.Message):
     COMPARED_FIELD_NUMBER: _builtins.int
     SERVERS_FIELD_NUMBER: _builtins.int
     SWEEP_INTERVAL_MS_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     database: _builtins.str
@@ -454,6 +461,10 @@ class ReportDatabaseRequest(_message.Message):
     """Whether a sweep has just succeeded."""
     sweep_interval_ms: _builtins.int
     """The time between two sweeps of that agent; at most 60,000. 0: 30,000."""
+    gaps: _builtins.int
+    """The number of gaps that the sweep of that agent has found. Other reports leave the recorded
+    number as it is. It becomes 0 when the label is replaced, or has no protected column any more.
+    """
     position: _builtins.int
     """The revision at which a collection compared all its documents after it had replaced another
     one. ReplaceDatabase sets it to 0, so that the next sweep compares. 0 here: unchanged.
@@ -492,12 +503,13 @@ class ReportDatabaseRequest(_message.Message):
         compared: _abc.Iterable[Global___Comparison] | None = ...,
         servers: _abc.Iterable[Global___Sighting] | None = ...,
         sweep_interval_ms: _builtins.int = ...,
+        gaps: _builtins.int = ...,
         position: _builtins.int = ...,
         dry_run: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compared", b"compared", "database", b"database", "dry_run", b"dry_run", "forgets", b"forgets", "identity", b"identity", "position", b"position", "servers", b"servers", "sweep_interval_ms", b"sweep_interval_ms", "swept", b"swept", "uses", b"uses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compared", b"compared", "database", b"database", "dry_run", b"dry_run", "forgets", b"forgets", "gaps", b"gaps", "identity", b"identity", "position", b"position", "servers", b"servers", "sweep_interval_ms", b"sweep_interval_ms", "swept", b"swept", "uses", b"uses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

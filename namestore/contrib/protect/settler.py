@@ -345,6 +345,7 @@ class Settler:
             uses={each: () for each in namespaces if each not in known},
             servers=servers,
             sweep_interval=self._sweep_seconds,
+            gaps=len(self.gaps),
         )
 
     def _check_servers(self, record: Record, own: str) -> None:

@@ -58,6 +58,7 @@ def report_command(request: databases_pb2.ReportDatabaseRequest) -> ReportDataba
         checked_revision(request.position, "position"),
         _servers(request),
         request.sweep_interval_ms or SWEEP_INTERVAL_MS,
+        request.gaps,
     )
 
 
@@ -124,6 +125,7 @@ def database_message(record: StoredDatabase, meta: StateMeta) -> databases_pb2.D
         position=record.position,
         revision=meta.revision,
         is_closed=bool(closure),
+        gaps=record.gaps,
     )
     for copy in record.refused:
         if meta.time_ms - copy.time_ms < _REFUSED_SHOWN_MS:

@@ -193,6 +193,17 @@ def test_a_comparison_is_in_doubt_while_the_label_has_another_server(names: Name
     assert known.namespaces[0].is_in_doubt
 
 
+def test_gaps_stay_until_an_agent_sweeps_or_they_cannot_exist(names: NameStore) -> None:
+    report = names.databases.report
+    assert report("eu", "db/1", swept=True, uses={"user": [], "post": []}, gaps=2).gaps == 2
+    assert report("eu", "db", swept=True).gaps == 2  # the sweep of the fields
+    assert report("eu", "db/1", forgets=["post"]).gaps == 2
+    assert report("eu", "db/1", swept=True, gaps=1).gaps == 1
+    assert names.databases.replace("eu", "dump").gaps == 0
+    assert report("eu", "dump/1", swept=True, gaps=1).gaps == 1
+    assert report("eu", "dump/1", forgets=["user"]).gaps == 0
+
+
 @pytest.mark.parametrize(
     "options",
     (
@@ -202,6 +213,8 @@ def test_a_comparison_is_in_doubt_while_the_label_has_another_server(names: Name
         {"servers": {"db/2": "x" * 201}},
         {"servers": {f"db/{each}": "" for each in range(5)}},
         {"sweep_interval": 61},
+        {"gaps": -1},
+        {"gaps": 2**32},
     ),
 )
 def test_a_report_about_servers_has_limits(names: NameStore, options: Any) -> None:

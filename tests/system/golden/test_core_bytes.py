@@ -145,6 +145,7 @@ def life() -> RegistryDriver:
             compared=compared,
             forgets=("user",),
             position=5,
+            gaps=2,
         ),
         Release(b"r5", "post:old", "eve", database="eu", identity="new/1", reconciling=True),
         ResetDatabase((keys.name_key("post:b"),), "us", 9, 0, "ops"),

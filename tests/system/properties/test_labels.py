@@ -43,8 +43,9 @@ def drawn(rng: Random, registry: RegistryDriver) -> Command:
     row = RequestedName(
         name, unique, owner, database=LABEL, adopted=True, may_override=True, identity=identity
     )
+    interval_ms = rng.choice([20, 99, 400])
     weights: dict[Command, float] = {
-        ReportDatabase(LABEL, identity, True, compared=compared, sweep_interval_ms=99): 4,
+        ReportDatabase(LABEL, identity, True, compared=compared, sweep_interval_ms=interval_ms): 4,
         ReplaceDatabase(unique, LABEL, identity): 1,
         ResetDatabase(
             (rng.choice(rows),), LABEL, revision, known.create_time_ms if known else 0

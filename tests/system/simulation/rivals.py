@@ -82,8 +82,9 @@ class Rivals(Caller):
         rng = self._rng
         others = {"db/3": ""} if identity != "dump/1" and rng.random() < 0.1 else {}
         compared = [Comparison(NAMESPACE, self._revision, 3, rng.randrange(3))]
+        seconds = 0.4 if identity == "db/2" else 0.1  # the agents of a clone have their own setting
         known = await self._client.names.databases.report(
-            LABEL, identity, swept=True, compared=compared, servers=others, sweep_interval=0.1
+            LABEL, identity, swept=True, compared=compared, servers=others, sweep_interval=seconds
         )
         self._revision = known.revision
 
