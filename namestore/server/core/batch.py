@@ -156,7 +156,9 @@ class Batch:
             fields["expire_time_ms"] = fields["granted_until_ms"] = [
                 expiry_ms(txn, spaces[namespace_of(each.name)], each.ttl_ms) for each in many
             ]
-            fields["asked"] = [b"" if each.ttl_ms == PERMANENT else asked_by(each) for each in many]
+            fields["fingerprint"] = [
+                b"" if each.ttl_ms == PERMANENT else asked_by(each) for each in many
+            ]
         return list(map(Record, *[fields[field] for field in Record.__struct_fields__]))
 
     def _index_keys(self, run: range) -> None:

@@ -115,7 +115,7 @@ def asked_by(wanted: RequestedName) -> bytes:
 def asked_for(record: Record) -> bytes:
     """The fingerprint of the request that created this holding."""
     wanted = {field: getattr(record, field) for field in _SHARED}
-    return record.asked or asked_by(RequestedName(**wanted))
+    return record.fingerprint or asked_by(RequestedName(**wanted))
 
 
 def asked_by_command(command: Command) -> bytes:
@@ -276,5 +276,5 @@ def granted_record(wanted: RequestedName, revision: int, time_ms: int, until_ms:
         create_time_ms=time_ms,
         expire_time_ms=until_ms,
         granted_until_ms=until_ms,
-        asked=b"" if wanted.ttl_ms == PERMANENT else asked_by(wanted),
+        fingerprint=b"" if wanted.ttl_ms == PERMANENT else asked_by(wanted),
     )
