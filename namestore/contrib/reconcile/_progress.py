@@ -26,6 +26,6 @@ class StepProgress:
         self._said, text = now, f"{self._title}: {self._done:,}"
         if self._total >= self._done:
             seconds = (now - self._start) * (self._total / self._done - 1)
-            left = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} min"
-            text += f" of {self._total:,}, about {left} left"
+            duration = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} min"
+            text += f" of {self._total:,}, about {duration} left"
         self._say(text)
