@@ -108,6 +108,7 @@ def asked_by(wanted: RequestedName) -> bytes:
             adopted=False,
             may_override=False,
             identity="",
+            is_allowed=True,
         )
     )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from namestore.errors import InvariantViolation
-from namestore.server.core.commands import Entry, MalformedCommand
+from namestore.server.core.commands import Entry, MalformedCommand, Mode
 from namestore.server.core.keys import name_key
 from namestore.server.core.state_machine import apply_entry, apply_nothing
 from namestore.server.core.values import Outcome, StateMeta, Verdict
@@ -14,6 +14,7 @@ from tests.support.registry_driver import (
     RegistryDriver,
     register,
     register_all,
+    register_each,
     release,
 )
 
@@ -55,6 +56,19 @@ def test_all_or_nothing_registers_nothing_if_one_name_is_taken(registry: Registr
     assert registry.names() == {"user:b"}
     registry.decide(release("r3", "user:b"))
     assert registry.decide(register_all("r2", "user:a", "user:b", "user:c")) == decision
+
+
+def test_nothing_is_stored_for_a_candidate_that_was_not_tried() -> None:
+    def state_after(*candidates: str) -> dict[bytes, bytes]:
+        registry = RegistryDriver()
+        registry.decide(register("r1", "post:a"))
+        command = register_each("r2", *candidates, mode=Mode.FIRST)
+        first = registry.decide(command)
+        registry.decide(release("r3", "post:a"))
+        assert registry.decide(command) == first
+        return registry.state.content
+
+    assert state_after("post:a", "post:b", "post:c", "post:d") == state_after("post:a", "post:b")
 
 
 @pytest.mark.parametrize(("index", "term"), ((5, 3), (4, 3), (7, 3), (6, 2)))

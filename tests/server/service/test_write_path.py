@@ -440,7 +440,7 @@ async def test_only_the_first_available_name_is_granted(node: Node, fake: FakeEn
 async def test_a_retry_under_another_policy_is_not_granted_a_second_name(
     node: Node, fake: FakeEngine, before: tuple[str], after: tuple[str]
 ) -> None:
-    """The two attempts propose no name in common."""
+    """The two policies allow no name in common."""
     version = govern(fake, Policy(reserved=before))
     first = await node.register_many(candidates("a", "b"), WAIT)
     govern(fake, Policy(reserved=after), version, f"user:{after[0]}")
@@ -449,6 +449,25 @@ async def test_a_retry_under_another_policy_is_not_granted_a_second_name(
         each.registered for each in first.results
     ]
     assert fake.registry.names() == {f"user:{after[0]}"}
+
+
+async def test_a_late_proposal_that_skips_the_granted_name_is_not_granted_another(
+    node: Node, fake: FakeEngine
+) -> None:
+    """The first attempt is delayed. The policy that refused user:a does not apply to post:b."""
+    version = govern(fake, Policy(reserved=("a",)))
+    request = candidates("a")
+    request.names.append("post:b")
+    with pytest.MonkeyPatch.context() as patch:
+        delayed: list[bytes] = []
+        patch.setattr(fake, "propose", lambda encoded, *_: delayed.extend(encoded))
+        first = asyncio.create_task(node.register_many(request, WAIT))
+        await until(lambda: bool(delayed))
+    govern(fake, Policy(), version)
+    assert (await node.register_many(request, WAIT)).results[0].registered
+    fake.registry.apply(*map(decode_command, delayed))
+    assert fake.registry.names() == {"user:a"}
+    first.cancel()
 
 
 async def test_a_decided_call_is_never_reported_as_not_applied(

@@ -85,6 +85,8 @@ def life() -> RegistryDriver:
     batch = register_each("b1", "post:a", "post:b", "post:c")
     registry.apply(KeepEvents(b"k1", 1000, 10**9), batch)
     registry.apply(batch, register_all("b2", "post:d", "post:a"), register_all("b3", "post:e"))
+    first = register_each("b4", "post:f", "post:a", "post:g", "post:h", mode=Mode.FIRST)
+    registry.apply(replace(first, allowed=(False, True, True, True)))
     full = RequestedName("post:\u00e9", b"f1", "bob", b"pay", "post:e\u0301", 60_000, by="page")
     registry.apply(
         register([full]), Register(("user:a", "user:b"), Mode.INDEPENDENT, (b"u1", b"u2"), ("ann",))

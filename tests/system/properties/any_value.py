@@ -81,6 +81,8 @@ def registers(draw: st.DrawFn) -> core.Register:
             values, min_size=size, max_size=size, unique=name == "names" and all_or_nothing
         )
         made[name] = tuple(draw(several))
+    if mode is not core.Mode.FIRST:
+        made["allowed"] = ()
     return core.Register(mode=mode, **made)
 
 

@@ -445,8 +445,9 @@ class RegistryModel:
             self._known(wanted, holding) for wanted, holding in zip(many, holdings, strict=True)
         ]
         if any(known):
-            return [answer or self._say("NOT_TRIED") for answer in known]
-        if not all(self._is_current(wanted) for wanted in many):
+            first = max(answer.revision for answer in known if answer)
+            return [answer or self._say("NOT_TRIED")._replace(revision=first) for answer in known]
+        if not all(self._is_current(wanted) for wanted in many if wanted.is_allowed):
             return [self._say("POLICY_CHANGED")] * len(many)
         if mode is Mode.FIRST:
             return self._register_first(many)
@@ -469,18 +470,18 @@ class RegistryModel:
         ]
 
     def _register_first(self, many: list[RequestedName]) -> list[Answer]:
-        answers: list[Answer] = []
+        """Only the names that are tried leave something in the memory."""
+        answers: list[Answer | None] = []
         for wanted in many:
-            if any(answer.verdict == "GRANTED" for answer in answers):
-                found: Answer | None = self._say("NOT_TRIED")
+            is_done = any(answer and answer.verdict == "GRANTED" for answer in answers)
+            if is_done or not wanted.is_allowed:
+                answers.append(None)
+            elif found := self._in_way(wanted, self.standing(wanted.name), {}, []):
+                request = _scoped(wanted.request_id, wanted.name)
+                answers.append(self._remember(request, asked(wanted), found))
             else:
-                found = self._in_way(wanted, self.standing(wanted.name), {}, [])
-            answers.append(
-                self._remember(_scoped(wanted.request_id, wanted.name), asked(wanted), found)
-                if found
-                else self._grant(wanted)
-            )
-        return answers
+                answers.append(self._grant(wanted))
+        return [answer or self._say("NOT_TRIED") for answer in answers]
 
     def _known(self, wanted: RequestedName, holding: Holding | None) -> Answer | None:
         """What a register was told before: of a grant, as it was then."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, NamedTuple
 
 from hypothesis import strategies as st
@@ -131,7 +131,9 @@ def _caller(model: RegistryModel) -> str:
     return ("", "page", "ops")[model.revision % 3]
 
 
-def _register(many: list[RequestedName], judge: bool, mode: Mode) -> Make:
+def _register(
+    many: list[RequestedName], judge: bool, mode: Mode, refused: Container[int] = ()
+) -> Make:
     def make(request_id: bytes, model: RegistryModel) -> Command:
         ids = member_ids(request_id, len(many)) if len(many) > 1 else [request_id]
         return register(
@@ -141,8 +143,9 @@ def _register(many: list[RequestedName], judge: bool, mode: Mode) -> Make:
                     request_id=its_id,
                     judgements=_judged(model, wanted.name) if judge else (),
                     by=_caller(model),
+                    is_allowed=position not in refused,
                 )
-                for wanted, its_id in zip(many, ids, strict=True)
+                for position, (wanted, its_id) in enumerate(zip(many, ids, strict=True))
             ],
             mode,
         )
@@ -389,7 +392,9 @@ _makes: st.SearchStrategy[Make] = st.one_of(
     st.builds(_register, _one, _mostly, st.just(Mode.INDEPENDENT)),
     st.builds(_register, _several, _mostly, st.just(Mode.INDEPENDENT)),
     st.builds(_register, _different, _mostly, st.just(Mode.ALL_OR_NOTHING)),
-    st.builds(_register, _several, _mostly, st.just(Mode.FIRST)),
+    st.builds(
+        _register, _several, _mostly, st.just(Mode.FIRST), st.sets(st.integers(0, 5), max_size=2)
+    ),
     st.builds(_owned, st.sampled_from((Release, Confirm)), _targets),
     st.builds(_owned, st.just(Release), _targets, skip_hold_back=_rarely),
     st.builds(_owned, st.just(Release), _targets, reconciling=_mostly),

@@ -65,7 +65,8 @@ def draw(info: Any, field: str, registry: RegistryDriver, rng: Random) -> Any:
             present = filter(None, versions(registry))
             return tuple(part(each, draw(keys.type, "", registry, rng)) for each in present)
         case inspect.VarTupleType(item_type=item) if fits and field in COLUMNS:
-            return tuple(draw(item, field, registry, rng) for _ in range(2))
+            count = 0 if field == "allowed" else 2  # only one mode accepts that column
+            return tuple(draw(item, field, registry, rng) for _ in range(count))
         case inspect.VarTupleType(item_type=item):
             count = rng.choice((0, 1, 1, 1, 1, 1, 1, 2, 2))
             return tuple(draw(item, field, registry, rng) for _ in range(count))

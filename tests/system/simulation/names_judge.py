@@ -260,8 +260,7 @@ class Judge:
             if result.registered or result.refusal:
                 problem = self._problem_of_one(one, result)
             else:
-                verdict = logged.answers[0].verdict if logged else "NOT_TRIED"
-                problem = "" if verdict == "NOT_TRIED" else f"{one.name} was {verdict}"
+                problem = f"{one.name} was {logged.answers[0].verdict}" if logged else ""
             if logged and result.registered and self._committed_at[logged.index] > each.returned:
                 problem = "it was answered before it was committed"
             if problem:

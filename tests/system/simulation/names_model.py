@@ -257,9 +257,9 @@ class Ledger:
         if isinstance(command, Settle):
             self.settles.append(Decided(index, command, answers))
         if isinstance(command, Register) and command.mode is Mode.FIRST:
-            # The log lacks the names that a policy refused, so each name has its own result.
+            # Each name that was tried has its own result. Nothing is remembered for the others.
             for wanted, answer in zip(rows(command), answers, strict=True):
-                if answer.verdict != "POLICY_CHANGED":
+                if answer.verdict not in ("POLICY_CHANGED", "NOT_TRIED"):
                     decided = Decided(index, register([wanted]), (answer,))
                     self.decided.setdefault(wanted.request_id, decided)
             return
