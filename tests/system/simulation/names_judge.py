@@ -453,7 +453,7 @@ class Judge:
         """Returns the refusals that these holdings cause for a name.
 
         With `is_sure`, it ignores pending policies, which know only some of the names so far, and
-        earlier policies, whose keys a name keeps for as long as it is held.
+        earlier policies, whose keys a name keeps until its last row has given it up.
         """
 
         def places(name: str, since: int = revision) -> set[object]:
@@ -474,7 +474,7 @@ class Judge:
         causes = {
             "CONFUSABLE" if holding in own else "EXCLUDED"
             for holding in held
-            if places(holding.name, holding.revision) & places(name)
+            if places(holding.name, self._ledger.taken_since(holding)) & places(name)
         }
         if any(holding.name == name for holding in own):
             causes.add("TAKEN")

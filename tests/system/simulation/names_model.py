@@ -183,6 +183,8 @@ class Ledger:
         self.spaces: dict[str, list[tuple[int, Space]]] = defaultdict(list)
         self._names: dict[str, list[Stood]] = defaultdict(list)
         self._last: dict[str, Holding] = {}
+        # By the revision of a holding that a shared name has passed on to, that of the one before.
+        self._passed_on_from: dict[int, int] = {}
         self.erased_at: dict[int, int] = {}
         self.erased_answers: dict[bytes, int] = {}
         self.erased_names: set[str] = set()
@@ -277,6 +279,8 @@ class Ledger:
             # A rollback can bring a reservation back, and end it at once.
             holding = self.model.changed_to.get(revision) or self.model.granted[revision][1]
             self._last[name] = holding
+            if holding.revision == revision and not holding.request_id:
+                self._passed_on_from[revision] = self.model.told[revision - 1].since
         time_ms = self.model.time_ms
         what = revision, event.kind, subject, event.other, index, time_ms, holding
         self.happened.append(Happened(*what, event.by, event.override, event.since))
@@ -323,6 +327,16 @@ class Ledger:
         """Returns the holding of a name at a revision and a log time, or None."""
         holding = self.stood(name, revision).holding
         return None if holding is None or 0 < holding.expire_ms <= time_ms else holding
+
+    def taken_since(self, holding: Holding) -> int:
+        """Returns the revision since which the name of a holding has been taken without a break.
+
+        A shared name passes to its next row as a new holding, but is not free in between.
+        """
+        revision = holding.revision
+        while revision in self._passed_on_from:
+            revision = self._passed_on_from[revision]
+        return revision
 
     def redirected(self, name: str, revision: int, time_ms: int) -> Holding | None:
         """Returns the holding that a renamed name redirects to, or None."""

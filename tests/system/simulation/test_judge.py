@@ -1,0 +1,70 @@
+"""Short logs for which the judge of the simulation once gave a false alarm."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from namestore.api.methods import METHODS
+from namestore.policy import Policy
+from namestore.server.core.commands import IndexNames, Judgement, RequestedName, register
+from namestore.server.core.queries import namespace_state
+from namestore.server.engines.raft.raft import KIND_COMMANDS
+from namestore.server.storage.interfaces import LogEntry
+from namestore.v1 import records_pb2
+from namestore.v1 import registry_pb2 as pb
+from tests.support.lives import Life
+from tests.system.simulation.names_judge import Judge
+from tests.system.simulation.names_model import Asked, Ledger, keys_of
+from tests.system.simulation.watch import Violation
+
+IN_GROUP = Policy(exclusion_group="all")
+
+
+def in_group(life: Life, name: str, owner: str) -> RequestedName:
+    """Returns a request for a name whose namespace is in the exclusion group."""
+    version = namespace_state(life.registry.view(), name.partition(":")[0]).version
+    judgement = Judgement(version, keys_of(IN_GROUP, name))
+    return RequestedName(name, life.request_id(), owner, judgements=(judgement,))
+
+
+def judge_exclusion(life: Life) -> None:
+    """Raises `Violation` unless the judge accepts that page:x keeps life:x out now."""
+    ledger = Ledger()
+    for index, data in enumerate(life.registry.log, 1):
+        ledger.enter(LogEntry(bytes([KIND_COMMANDS]) + data, index, 1))
+    request = pb.CheckRequest(names=["life:x"], owner="cem")
+    answer = pb.CheckResponse(revision=life.registry.meta.revision)
+    answer.results.add(name="life:x", refusal=records_pb2.EXCLUDED, in_way="page:x")
+    asked = Asked("caller", METHODS[type(request)], request, called=1.0)
+    asked.hear(answer, now=2.0)
+    committed_at = dict.fromkeys(range(len(life.registry.log) + 1), 0.0)
+    Judge(ledger, committed_at).judge([asked], ledger.decided)
+
+
+def test_a_shared_name_keeps_the_keys_of_an_earlier_policy_until_its_last_row_leaves() -> None:
+    """Ann and Bob share page:x, and then `page` leaves the exclusion group.
+
+    Ann gives the name up, so it passes to Bob as a new holding. That holding is younger than the
+    change of policy, but Bob's row is older, and so it still keeps life:x out.
+    """
+    life = Life(IN_GROUP, "page")
+    life.put(IN_GROUP, "life")
+    for owner in ("ann", "bob"):
+        row = replace(in_group(life, "page:x", owner), adopted=True, may_override=True)
+        life.decide(register([row]))
+    life.put(Policy(), "page")
+    pending = namespace_state(life.registry.view(), "page").pending_version
+    assert (
+        life.decide(IndexNames((("page:x", ()),), "page", pending)).verdict.name == "POLICY_ACTIVE"
+    )
+
+    life.let_go("page:x", "ann")
+    assert life.decide(register([in_group(life, "life:x", "cem")])).verdict.name == "EXCLUDED"
+    judge_exclusion(life)
+
+    life.let_go("page:x", "bob")
+    assert life.take("page:x", "eve") == "GRANTED"
+    with pytest.raises(Violation, match="had only these refusals"):
+        judge_exclusion(life)
+    assert life.decide(register([in_group(life, "life:x", "cem")])).verdict.name == "GRANTED"
