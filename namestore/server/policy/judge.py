@@ -233,20 +233,19 @@ class Judge:
         """Judges a local part without its scope. Raises `InvalidName` if its form is invalid."""
         policy = self.policy
         canonical = self._canonical(local_part)
-        is_ascii = canonical.isascii()
         if not exists:
             characters = self._characters
             if characters and (position := characters.find_other(canonical)) is not None:
                 raise invalid_character(canonical, position, characters.rule, policy.characters)
             if len(canonical) > policy.length_max:
-                self._check_length(local_part, canonical)
+                raise self._wrong_length(local_part, canonical)
         hit = None if override else self._reserved.find(canonical, local_part)
         # Names that are older than a reserved word can still be respelled.
         if hit and not (exists and self._reserved.find(canonical, canonical)):
             return _refuse_reserved(local_part, hit)
         # After the reserved words, so that a short one is refused as such, and gets no suggestions.
-        if len(canonical) < policy.length_min and not exists:
-            self._check_length(local_part, canonical)
+        if not exists and _is_shorter(canonical, policy.length_min):
+            raise self._wrong_length(local_part, canonical)
         if not (exists or override):
             if policy.reserved_shipped and (breaker := path_breaker(canonical)):
                 finding = f"contains '{breaker}', which has a special meaning in a URL"
@@ -254,13 +253,7 @@ class Judge:
                 return PolicyRefusal(
                     PolicyReason.RESERVED_WORD, message, breaker, PolicyDetails("URL")
                 )
-            # Only for speed. ASCII text in lower case has a letter.
-            if (
-                not is_ascii
-                or canonical[0] in "-."
-                or (policy.require_letter and not canonical.islower())
-            ):
-                self._check_letters(local_part, canonical)
+            self._check_letters(local_part, canonical)
         judged = self._with_keys(local_part, scope, canonical)
         if judged.skeleton == "":
             return PolicyRefusal(
@@ -306,17 +299,23 @@ class Judge:
             message = f"{shown(local_part)} must not begin with '{canonical[0]}'"
             raise bad_form("FIRST_CHARACTER", message, canonical[0])
 
-    def _check_length(self, local_part: str, canonical: str) -> None:
-        """Wide characters count twice towards the minimum, because each is a syllable or a word."""
+    def _wrong_length(self, local_part: str, canonical: str) -> InvalidName:
+        """Returns the error for a local part that is too short or too long."""
         length, smallest, largest = len(canonical), self.policy.length_min, self.policy.length_max
-        wide = sum(unicodedata.east_asian_width(char) == "W" for char in canonical)
-        if length > largest or length + wide < smallest:
-            counted = "1 character" if length == 1 else f"{length} characters"
-            raise invalid(
-                PolicyReason.TOO_SHORT if length < smallest else PolicyReason.TOO_LONG,
-                f"{shown(local_part)} has {counted}; {smallest} to {largest} are allowed",
-                limit=smallest if length < smallest else largest,
-            )
+        counted = "1 character" if length == 1 else f"{length} characters"
+        return invalid(
+            PolicyReason.TOO_SHORT if length < smallest else PolicyReason.TOO_LONG,
+            f"{shown(local_part)} has {counted}; {smallest} to {largest} are allowed",
+            limit=smallest if length < smallest else largest,
+        )
+
+
+def _is_shorter(canonical: str, length_min: int) -> bool:
+    """Wide characters count twice towards the minimum, because each is a syllable or a word."""
+    if len(canonical) >= length_min:
+        return False
+    wide = sum(unicodedata.east_asian_width(char) == "W" for char in canonical)
+    return len(canonical) + wide < length_min
 
 
 def _split_scope(local_part: str) -> tuple[str, str]:

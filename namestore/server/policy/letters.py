@@ -51,6 +51,8 @@ _ALSO_UNUSED = (
 
 def has_letter(text: str) -> bool:
     """Whether the text has a letter. Modifier letters do not count: most look like punctuation."""
+    if text.isascii() and text.islower():  # the usual name; `islower` needs at least one letter
+        return True
     return any(char.isalpha() and unicodedata.category(char) != "Lm" for char in text)
 
 
