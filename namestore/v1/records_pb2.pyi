@@ -37,7 +37,7 @@ class _RefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refusal.Value
     """
     HELD_BACK: _Refusal.ValueType  # 4
     """The name, or the similar name in `in_way`, was released recently. Until `until`, only its last
-    owner can register it.
+    owner can register it. If it had no owner, nobody can.
     """
     OWNER_LIMIT: _Refusal.ValueType  # 5
     """The owner has as many names in the namespace as its policy allows."""
@@ -66,7 +66,7 @@ CONFUSABLE: Refusal.ValueType  # 3
 """
 HELD_BACK: Refusal.ValueType  # 4
 """The name, or the similar name in `in_way`, was released recently. Until `until`, only its last
-owner can register it.
+owner can register it. If it had no owner, nobody can.
 """
 OWNER_LIMIT: Refusal.ValueType  # 5
 """The owner has as many names in the namespace as its policy allows."""

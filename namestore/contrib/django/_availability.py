@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from namestore.client.values import CheckResult, Refusal
 from namestore.contrib._claims._options import current_options
-from namestore.contrib.django._connections import ClaimingConnection, client
+from namestore.contrib.django._connections import ClaimingConnection, client, database_names
 
 _OF_THE_POLICY = (Refusal.INVALID_BY_POLICY, Refusal.RESERVED_WORD)
 
@@ -45,8 +45,9 @@ def ask_leader(questions: Sequence[Question]) -> list[Refusals]:
 def ask_nearest(questions: Sequence[Question]) -> list[Refusals]:
     """Answers questions at the nearest node. The leader confirms the names that seem taken."""
 
-    def check(_using: str, names: Sequence[str], owner: str, _: object) -> list[CheckResult]:
-        return client().check_many(names, owner, override=current_options().override, stale=True)
+    def check(using: str, names: Sequence[str], owner: str, _: object) -> list[CheckResult]:
+        override, label = current_options().override, database_names().get(using, "")
+        return client().check_many(names, owner, database=label, override=override, stale=True)
 
     answers = dict(enumerate(_ask(questions, check)))
     doubts = [

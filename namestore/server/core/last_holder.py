@@ -25,12 +25,12 @@ def last_holding(txn: Transaction, name: str, row: HolderRow) -> Record | HeldBa
 
     The owner, the database and the spelling must all match: another spelling may imitate a name.
     """
-    found, known = last_rows(txn, name)
+    found, known = _last_rows(txn, name)
     is_known = row in known or HolderRow(row.owner, "", row.written) in known
     return found if row.owner and is_known else None
 
 
-def last_rows(
+def _last_rows(
     txn: Transaction, name: str
 ) -> tuple[Record | HeldBack | None, tuple[HolderRow, ...]]:
     """The hold-back or the pending record of a name, and the rows that had the name last."""

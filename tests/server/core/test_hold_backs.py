@@ -6,10 +6,11 @@ from dataclasses import replace
 from itertools import pairwise
 
 import pytest
+from msgspec import structs
 
 from namestore.policy import PRESETS, HoldBack, Policy
 from namestore.server.core import integrity, queries
-from namestore.server.core.commands import Candidate, Claim, Settle
+from namestore.server.core.commands import Candidate, Claim, Settle, register
 from tests.support.lives import Life
 
 TWO = Policy(hold_back=HoldBack.fixed(3600), held_back_per_owner_max=2)
@@ -27,6 +28,19 @@ def hold(life: Life, local_part: str, seconds: float, owner: str = "ann") -> Non
     assert life.take(f"user:{local_part}", owner) == "GRANTED"
     life.pass_seconds(seconds)
     assert life.let_go(f"user:{local_part}", owner) == "RELEASED"
+
+
+def test_a_name_without_an_owner_is_held_back_from_everyone() -> None:
+    """The next anonymous author must not inherit the links to a deleted or renamed post."""
+    life = Life(Policy(look_alikes=True, hold_back=HoldBack.fixed(3600)))
+    hold(life, "gone", 1, owner="")
+    life.take("user:old", "")
+    assert life.rename("user:old", "user:new", "") == "RENAMED"
+    for name in ("user:gone", "user:g0ne", "user:old", "user:o1d"):
+        assert [life.take(name, owner) for owner in ("", "bob")] == ["HELD_BACK"] * 2
+        assert life.rename("user:new", name, "") == "HELD_BACK"
+    exception = structs.replace(life.wanted("user:gone", ""), override=True)
+    assert life.decide(register([exception])).verdict.name == "GRANTED"
 
 
 def test_two_hundred_renames_close_five_names() -> None:

@@ -58,7 +58,7 @@ def check_kept(names: NameStore) -> None:
             assert write(names, owner, name, name)
             assert write(names, owner, name, "")
             assert not write(names, "stranger", "", name.lower())
-            assert names.check(name, owner)
+            assert names.check(name, owner, database="eu")
             assert write(names, owner, "", name), name
     assert names.register("user:mix").refusal is Refusal.CONFUSABLE
     assert names.register("user:alice", override=True).refusal is Refusal.TAKEN

@@ -1187,7 +1187,7 @@ class RegistryModel:
         left = self.left.get(name)
         if left and reconciling and left.reconciled:
             return None
-        if left is None or left.until_ms <= self.time_ms or left.owner == owner:
+        if left is None or left.until_ms <= self.time_ms or left.owner == owner != "":
             return None
         return Answer("HELD_BACK", self.revision, until_ms=left.until_ms)
 
@@ -1231,7 +1231,7 @@ class RegistryModel:
                     continue
                 if left.owner is None:
                     return Answer("HELD_BACK", self.revision, None, left.until_ms)
-                if other != name and left.owner != owner:
+                if other != name and (left.owner != owner or not owner):
                     return Answer(
                         "HELD_BACK", self.revision, None, left.until_ms, other, left.owner
                     )
@@ -1317,7 +1317,7 @@ class RegistryModel:
         self.interrupted[name] = left if left and left.until_ms > self.time_ms else None
         for names in (self.overridden, self.excepted):
             (names.add if override else names.discard)(name)
-        if left and self.interrupted[name] and left.adopted and left.owner == holding.owner:
+        if left and self.interrupted[name] and left.adopted and left.owner == holding.owner != "":
             holding = holding._replace(adopted=True)
         if holding.adopted:
             self.excepted.add(name)

@@ -102,10 +102,9 @@ def _wanted(draw: st.DrawFn) -> RequestedName:
     payload = draw(st.sampled_from((b"", b"pay")))
     ttl_ms = draw(st.sampled_from((PERMANENT, PERMANENT, 0, 60_000, 10**12)))
     written = "" if shown == name else shown
-    wanted = RequestedName(
-        name, b"", draw(_owners), payload, written, ttl_ms, override=draw(_rarely)
-    )
-    if not draw(_rarely):
+    owner = "" if draw(_rarely) else draw(_owners)
+    wanted = RequestedName(name, b"", owner, payload, written, ttl_ms, override=draw(_rarely))
+    if not owner or not draw(_rarely):  # only a row is adopted, and a row has an owner
         return wanted
     row = RequestedName(
         name, b"", wanted.owner, written=written, database=draw(st.sampled_from(("eu", "us")))
