@@ -2,4 +2,7 @@
 
 from __future__ import annotations
 
-DRAWN: list[str] = []
+from collections.abc import Callable
+
+# The fixture `note_drawn`. It takes a line that says how to repeat the test.
+NoteDrawn = Callable[[str], None]

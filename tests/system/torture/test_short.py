@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.drawn import DRAWN
+from tests.support.drawn import NoteDrawn
 from tests.support.eventually import eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.full]
@@ -36,10 +36,10 @@ def _start(directory: Path, minutes: float, seed: int) -> subprocess.Popen[str]:
     return subprocess.Popen(command, cwd=ROOT, stdout=-1, stderr=subprocess.STDOUT, text=True)
 
 
-def test_a_new_seed_finds_nothing(tmp_path: Path) -> None:
+def test_a_new_seed_finds_nothing(tmp_path: Path, note_drawn: NoteDrawn) -> None:
     """Under random faults, the history of all callers is linearizable."""
     seed = random.randrange(10**9)
-    DRAWN.append(f"torture: seed {seed}")
+    note_drawn(f"torture: seed {seed}")
     run = _start(tmp_path, 0.35, seed)
     output, _ = run.communicate()
     assert run.returncode == 0, output

@@ -22,7 +22,7 @@ from namestore.localcluster._process import SERVER_COMMAND
 from namestore.server.config import load
 from namestore.server.engines.postgres.opening import check_postgres, initialize
 from tests.support.databases import Cockroach, DatabaseProxy, execute
-from tests.support.drawn import DRAWN
+from tests.support.drawn import NoteDrawn
 from tests.support.engines import config_file, config_for
 from tests.support.eventually import eventually
 from tests.support.patroni import Patroni
@@ -89,11 +89,13 @@ def test_all_of_this_holds_on_the_newest_postgresql(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_races_under_every_fault_find_nothing(postgres: object, tmp_path: Path) -> None:
+def test_races_under_every_fault_find_nothing(
+    postgres: object, tmp_path: Path, note_drawn: NoteDrawn
+) -> None:
     """A short form of `make torture POSTGRES=postgres`, with a new seed each time."""
     del postgres  # skips the test if PostgreSQL is not installed
     seed = random.randrange(10**9)
-    DRAWN.append(f"torture on PostgreSQL: seed {seed}")
+    note_drawn(f"torture on PostgreSQL: seed {seed}")
     options = "postgres", "--minutes", 0, "--seed", seed
     assert "no violation" in run("sh", "tests.system.torture.postgres", *options)
 
