@@ -11,16 +11,8 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Self
 
-from namestore.errors import InvalidName
-
 # The message for a name without a refusal of its own, in an all-or-nothing request that failed.
 NOT_TRIED = "This name was not registered, because another name in the request was refused."
-# The messages for a local part that no policy can allow, by `policy_reason`.
-_MALFORMED = {
-    "EMPTY": "This name is empty.",
-    "TOO_LONG": "This name is too long.",
-    "FORBIDDEN_CHARACTER": "This name contains a character that is not allowed.",
-}
 
 
 class Refusal(StrEnum):
@@ -57,11 +49,6 @@ class Refusal(StrEnum):
 def sentence(finding: str) -> str:
     """Returns a finding of a policy as a message, with a capital letter and a full stop."""
     return f"{finding[:1].upper()}{finding[1:]}."
-
-
-def malformed_message(error: InvalidName) -> str:
-    """Returns the message for a text that cannot be a name under any policy."""
-    return _MALFORMED.get(error.metadata.get("policy_reason", "")) or sentence(error.message)
 
 
 def deciding_place(results: Sequence[tuple[bool, Refusal | None]]) -> int:

@@ -42,8 +42,8 @@ class _RefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refusal.Value
     OWNER_LIMIT: _Refusal.ValueType  # 5
     """The owner has as many names in the namespace as its policy allows."""
     INVALID_BY_POLICY: _Refusal.ValueType  # 6
-    """The policy does not allow the name: see `policy_reason` and `message`. A name that no namespace
-    allows is an error, INVALID_NAME.
+    """The policy does not allow the name: see `policy_reason` and `message`. Also a local part that
+    no policy can allow, such as an empty one.
     """
     EXCLUDED: _Refusal.ValueType  # 7
     """Another namespace of the same exclusion group has the name (see `record`), or another name of
@@ -71,8 +71,8 @@ owner can register it. If it had no owner, nobody can.
 OWNER_LIMIT: Refusal.ValueType  # 5
 """The owner has as many names in the namespace as its policy allows."""
 INVALID_BY_POLICY: Refusal.ValueType  # 6
-"""The policy does not allow the name: see `policy_reason` and `message`. A name that no namespace
-allows is an error, INVALID_NAME.
+"""The policy does not allow the name: see `policy_reason` and `message`. Also a local part that
+no policy can allow, such as an empty one.
 """
 EXCLUDED: Refusal.ValueType  # 7
 """Another namespace of the same exclusion group has the name (see `record`), or another name of

@@ -69,7 +69,7 @@ def test_a_destructor_can_close_its_client_in_any_thread() -> None:
 
 async def test_a_huge_batch_does_not_hold_up_other_calls() -> None:
     async with aio.NameStore(closed_port()) as names:
-        wanted = [*(f"user:{number}" for number in range(20_000)), "\ud800"]
+        wanted = [*(f"user:{number}" for number in range(20_000)), None]
         call, turns = asyncio.create_task(names.register_many(wanted)), 0
         while not call.done():
             await asyncio.sleep(0)

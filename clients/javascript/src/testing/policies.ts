@@ -65,11 +65,8 @@ export function checkedPolicies(given: Record<string, TestPolicy>): Policies {
 export function spell(policies: Policies, displayName: string): Spelled {
   const text = displayName.normalize("NFC");
   const [, namespace = "", rest = ""] = /^([a-z][a-z0-9-]{0,31}):(.*)$/s.exec(text) ?? [];
-  const isTooLong = new TextEncoder().encode(rest).length > LOCAL_PART_BYTES_MAX;
-  if (!rest || isTooLong || /[\p{Cc}\p{Cs}\p{Cn}]/u.test(rest)) {
-    const finding = `a name is a namespace, a colon, and 1 to ${LOCAL_PART_BYTES_MAX} bytes of text`;
-    return { name: text, displayName, finding, isMalformed: true };
-  }
+  const malformed = namespace ? findingOfForm(rest) : "write a namespace and a colon first";
+  if (malformed) return { name: text, displayName, finding: malformed, isMalformed: true };
   const policy = policies.get(namespace);
   if (!policy) return { name: text, displayName };
   const scope = policy.scoped ? rest.slice(0, rest.indexOf("/") + 1) : "";
@@ -84,4 +81,14 @@ export function spell(policies: Policies, displayName: string): Spelled {
   const fits = pattern.test(wide);
   const finding = fits && start.test(localPart) ? undefined : rule;
   return { name, displayName, finding, canOverride: fits };
+}
+
+/** Returns why no policy can allow a local part, in the words of a node. */
+function findingOfForm(localPart: string): string | undefined {
+  if (!localPart) return "this name is empty";
+  if (/[\p{Cc}\p{Cs}\p{Cn}]/u.test(localPart)) {
+    return "this name contains a character that is not allowed";
+  }
+  const isTooLong = new TextEncoder().encode(localPart).length > LOCAL_PART_BYTES_MAX;
+  return isTooLong ? "this name is too long" : undefined;
 }
