@@ -106,6 +106,6 @@ def restore(txn: Transaction, command: Restore) -> Outcome:
         txn.put(key, value)
     txn.put(keys.RESTORE_KEY, command.meta)
     if command.is_last:
-        txn.adopt(decode_meta(command.meta))
+        txn.continue_from_backup(decode_meta(command.meta))
         close(txn, command.cause)
     return Outcome(Verdict.ACCEPTED, txn.revision)

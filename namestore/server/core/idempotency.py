@@ -1,13 +1,24 @@
 """Idempotency: a repeated request gets its first answer.
 
-A granted register is remembered by the record of its name while the holding lasts, which costs
-nothing extra. The outcome table keeps all other outcomes, and those of registers whose holding has
-ended, for at least `retention.OUTCOME_RETENTION_MS`.
+The usual story. An application registers user:alice with the *request id* 7. The name is granted,
+but the answer is lost, so the application repeats the request. It must hear "granted" again, and
+not "taken". The record of user:alice contains the id 7, so `answer_to_register` recognizes the
+retry. That costs nothing extra, and works for as long as the name is held.
 
-A request is identified by its request id and a fingerprint of what its caller asked for. Changes of
-a policy or of the holding therefore do not matter. Neither do the caller's name and rights: an
-application may retry with a new token or certificate, and a refusal would hide that its request was
-applied. The change stays attributed to the first caller.
+All other answers go into the *outcome table*, for at least `retention.OUTCOME_RETENTION_MS`: those
+of refused registers, and of releases, renames and other commands. When user:alice is released, its
+grant goes there too. Otherwise a delayed copy of request 7 would register the name again.
+
+An id alone does not make a retry: a caller may use it again by mistake, for another name. So each
+answer is kept with a *fingerprint*, a hash of what the caller asked for. The same id with another
+fingerprint is refused as REQUEST_ID_REUSED.
+
+The fingerprint leaves out all that can differ between two attempts:
+
+- What the node adds under the current policy, such as the canonical name. The fingerprint has the
+  name as the caller wrote it, such as user:Alice.
+- The caller's name and rights. An application may retry with a new token or certificate, and a
+  refusal would hide that its request was applied. The change stays attributed to the first caller.
 
 Request ids are unique within a namespace. So callers with rights for other namespaces cannot use
 them up, even if they can guess them.
@@ -44,41 +55,42 @@ from namestore.server.core.keys import ScopedId, scoped_id
 from namestore.server.core.transaction import Transaction
 from namestore.server.core.values import Decision, Outcome, Record, Value, Verdict, decoder, encode
 
-# These verdicts concern a single attempt, not the request.
+# These verdicts concern a single attempt. A retry is decided anew, and may succeed.
 _NOT_REMEMBERED = (Verdict.POLICY_CHANGED, Verdict.REQUEST_ID_REUSED, Verdict.POLICY_BUSY)
 
 # From this many request ids on, one scan is cheaper than single look-ups.
 SCAN_MIN = 32
-_PLACE_BYTES = 2
+# The id of a name in a batch is the batch's id, and then its position in this many bytes.
+_POSITION_BYTES = 2
 
 
 class Remembered(Value, frozen=True):
     """An entry of the outcome table.
 
     Attributes:
-        asked: The fingerprint of the request; empty if its owner was erased, so that no repeated
+        fingerprint: That of the request. It is empty if its owner was erased, so that no repeated
             request matches it.
         outcome: The answer. If it is GRANTED, the record is the holding's last one; see
             `_first_answer`.
     """
 
-    asked: bytes
+    fingerprint: bytes
     outcome: Outcome
 
 
 decode_remembered: Callable[[bytes], Remembered] = decoder(Remembered, "a remembered outcome")
 
-# The fields that a register and its record share.
-_SHARED = tuple(
+# The fields that a record copies from the request that was granted its name.
+_COMMON_FIELDS = tuple(
     field for field in Record.__struct_fields__ if field in RequestedName.__struct_fields__
 )
 
 
 def id_of(command: Command) -> ScopedId:
-    """The id of a command that has one request id.
+    """The request id of a command that has exactly one, joined with its namespace.
 
-    A rename belongs to the namespace of its new name, whose record remembers it. The node's own
-    commands belong to none.
+    A rename belongs to the namespace of its new name, whose record remembers it. Claims and the
+    node's own commands belong to no namespace.
     """
     name = ""
     if isinstance(command, OwnerCommand):
@@ -95,13 +107,17 @@ def ids_of(command: Command) -> list[ScopedId]:
     return [id_of(command)]
 
 
-def asked_by(wanted: RequestedName) -> bytes:
-    """The fingerprint of a register request. A record must be able to reproduce it."""
-    name = wanted.display_name
-    return _fingerprint(
+def asked_by(request: RequestedName) -> bytes:
+    """The fingerprint of the request for one name of a register.
+
+    It leaves out what can differ between attempts. To save space, a permanent name's record does
+    not store the result: `asked_for` rebuilds the request from the record. So each field that a
+    record lacks must be reset here, except `ttl_ms`.
+    """
+    return _hash(
         replace(
-            wanted,
-            name=name,
+            request,
+            name=request.display_name,
             written="",
             judgements=(),
             by="",
@@ -114,13 +130,22 @@ def asked_by(wanted: RequestedName) -> bytes:
 
 
 def asked_for(record: Record) -> bytes:
-    """The fingerprint of the request that created this holding."""
-    wanted = {field: getattr(record, field) for field in _SHARED}
-    return record.fingerprint or asked_by(RequestedName(**wanted))
+    """The fingerprint of the request that created this holding.
+
+    The record stores it only if its fields do not tell what was requested: for a reservation, after
+    a rename, and after any change.
+    """
+    if record.fingerprint:
+        return record.fingerprint
+    return asked_by(RequestedName(**{field: getattr(record, field) for field in _COMMON_FIELDS}))
 
 
 def asked_by_command(command: Command) -> bytes:
-    """The fingerprint of any other command, with names as the caller wrote them."""
+    """The fingerprint of a command other than a register.
+
+    It first undoes what the node has added to the caller's request: canonical names, the results of
+    the policy, and the caller's name and rights. All steps of an erasure have one fingerprint.
+    """
     if isinstance(command, OwnerCommand):
         written = command.written or command.name
         command = replace(
@@ -136,10 +161,11 @@ def asked_by_command(command: Command) -> bytes:
         command = replace(command, by="", needs_aliases=False)
     elif isinstance(command, Erase):
         command = replace(command, rows=(), by="")
-    return _fingerprint(command)
+    return _hash(command)
 
 
 def _as_written(claim: Claim | OtherClaim) -> Claim | OtherClaim:
+    """A claim with its names as the caller wrote them, and without the results of the policy."""
     return replace(
         claim,
         candidates=tuple(Candidate(each.written or each.name) for each in claim.candidates),
@@ -149,99 +175,123 @@ def _as_written(claim: Claim | OtherClaim) -> Claim | OtherClaim:
     )
 
 
-def _fingerprint(asked: Command | RequestedName) -> bytes:
-    """Hashes a request without its last fields as far as they have their defaults.
+def _hash(request: Command | RequestedName) -> bytes:
+    """Hashes a request, but leaves out the fields at its end that have their defaults.
 
-    So a field that a later release adds does not change the fingerprints of requests without it.
+    A later release may add a field at the end. A retry after that upgrade has the field's default,
+    and must get the same fingerprint as its first attempt did.
     """
-    values, defaults = list(astuple(asked)), list(asked.__struct_defaults__)
+    values, defaults = list(astuple(request)), list(request.__struct_defaults__)
     while defaults and values[-1] == defaults.pop():
         values.pop()
-    return blake2b(encode((asked.__struct_config__.tag, *values)), digest_size=8).digest()
+    return blake2b(encode((request.__struct_config__.tag, *values)), digest_size=8).digest()
 
 
 # -- storing outcomes ---------------------------------------------------------------------------
 
 
-def remember(txn: Transaction, request: ScopedId, asked: bytes, outcome: Outcome) -> None:
+def remember(txn: Transaction, request_id: ScopedId, fingerprint: bytes, outcome: Outcome) -> None:
     """Stores the answer to a request in the outcome table, unless it concerns only the attempt."""
     if outcome.verdict not in _NOT_REMEMBERED:
         if outcome.record is not None and outcome.record.shared_with:
+            # Erasing an owner that shares the name would not find its row in this outcome.
             outcome = replace(outcome, record=outcome.record.alone)
-        txn.put(keys.outcome_key(request), encode(Remembered(asked, outcome)))
-        txn.remembered.append(request)
+        txn.put(keys.outcome_key(request_id), encode(Remembered(fingerprint, outcome)))
+        txn.remembered.append(request_id)
 
 
-def remember_refusal(txn: Transaction, wanted: RequestedName, outcome: Outcome) -> None:
+def remember_refusal(txn: Transaction, request: RequestedName, outcome: Outcome) -> None:
     """Stores the answer to a register that was not granted."""
-    remember(txn, scoped_id(wanted.request_id, wanted.name), asked_by(wanted), outcome)
+    remember(txn, scoped_id(request.request_id, request.name), asked_by(request), outcome)
 
 
 def remember_holding(txn: Transaction, record: Record) -> None:
-    """Stores the request that created a holding. Called at its end, as the record goes away."""
-    request = scoped_id(record.request_id, record.name)
-    if record.request_id and txn.get(keys.outcome_key(request)) is None:
+    """Moves the grant of a name into the outcome table, because its record is about to go away.
+
+    A shared name passes to its next owner without a request, so its record may have no id. A rename
+    or a claim has its own outcome under the id already, which stays.
+    """
+    request_id = scoped_id(record.request_id, record.name)
+    if record.request_id and txn.get(keys.outcome_key(request_id)) is None:
         granted = Outcome(Verdict.GRANTED, record.create_revision, record)
-        remember(txn, request, asked_for(record), granted)
+        remember(txn, request_id, asked_for(record), granted)
 
 
 # -- recognizing repeated requests --------------------------------------------------------------
 
 
-def answer_to_command(txn: Transaction, request: ScopedId, asked: bytes) -> Outcome | None:
+def answer_to_command(txn: Transaction, request_id: ScopedId, fingerprint: bytes) -> Outcome | None:
     """The earlier answer to a command other than a register, or None if the command is new."""
-    data = txn.get(keys.outcome_key(request))
+    data = txn.get(keys.outcome_key(request_id))
     if data is None:
         return None
     known = decode_remembered(data)
-    if known.asked != asked:
+    if known.fingerprint != fingerprint:
         return Outcome(Verdict.REQUEST_ID_REUSED, txn.revision)
-    # Once the rename itself is forgotten, the holding that it created is remembered as granted.
-    renamed = known.outcome.verdict is Verdict.GRANTED
-    return replace(known.outcome, verdict=Verdict.RENAMED) if renamed else known.outcome
+    if known.outcome.verdict is Verdict.GRANTED:
+        # This is a rename whose own outcome has expired. Its new name was released afterwards, and
+        # `remember_holding` has stored the rename's id again, as a grant.
+        return replace(known.outcome, verdict=Verdict.RENAMED)
+    return known.outcome
 
 
-def answers_to(txn: Transaction, requests: Sequence[ScopedId], asked: bytes) -> Decision | None:
-    """Like `answer_to_command`, for all `ids_of` a command. None may have had another use."""
-    known = [answer for request in requests if (answer := answer_to_command(txn, request, asked))]
+def answers_to(
+    txn: Transaction, request_ids: Sequence[ScopedId], fingerprint: bytes
+) -> Decision | None:
+    """Like `answer_to_command`, for a command that may have several ids; see `ids_of`.
+
+    A command stores the answers for all its ids at once. If only some are known, another request
+    has used those ids, and the whole command is refused.
+    """
+    answers = [answer_to_command(txn, request_id, fingerprint) for request_id in request_ids]
+    known = [answer for answer in answers if answer is not None]
     if not known:
         return None
     reused = Outcome(Verdict.REQUEST_ID_REUSED, txn.revision)
-    return (reused,) * len(requests) if len(known) < len(requests) or reused in known else (*known,)
+    if len(known) < len(request_ids) or reused in known:
+        return (reused,) * len(request_ids)
+    return tuple(known)
 
 
 def answer_to_register(
-    txn: Transaction, wanted: RequestedName, holder: Record | None
+    txn: Transaction, request: RequestedName, holder: Record | None
 ) -> Outcome | None:
     """The earlier answer to a register, or None if the request is new.
 
+    That answer is in the outcome table, or in the name's record if the request still holds the
+    name. If the id is known but the fingerprint differs, the answer is REQUEST_ID_REUSED.
+
     Args:
         txn: The transaction of the log entry.
-        wanted: The request.
+        request: The request.
         holder: The current record of the name, if it is held.
     """
-    data = txn.get(keys.outcome_key(scoped_id(wanted.request_id, wanted.name)))
-    holds = holder is not None and holder.request_id == wanted.request_id
-    if data is None and not holds:
+    data = txn.get(keys.outcome_key(scoped_id(request.request_id, request.name)))
+    holder_has_id = holder is not None and holder.request_id == request.request_id
+    if data is None and not holder_has_id:
         return None
-    asked = asked_by(wanted)
+    fingerprint = asked_by(request)
     if data is not None:
         known = decode_remembered(data)
-        if known.asked == asked:
-            return _first_answer(known.outcome, wanted)
-    if holder is not None and holds and asked_for(holder) == asked:
+        if known.fingerprint == fingerprint:
+            return _first_answer(known.outcome, request)
+    if holder is not None and holder_has_id and asked_for(holder) == fingerprint:
         granted = Outcome(Verdict.GRANTED, holder.create_revision, holder)
-        return _first_answer(granted, wanted)
+        return _first_answer(granted, request)
     return Outcome(Verdict.REQUEST_ID_REUSED, txn.revision)
 
 
-def _first_answer(outcome: Outcome, wanted: RequestedName) -> Outcome:
-    """Restores the record of a grant as it was then, from the repeated request."""
+def _first_answer(outcome: Outcome, request: RequestedName) -> Outcome:
+    """Returns a remembered outcome as the first attempt got it.
+
+    The record of a grant may have changed since, for example by getting another owner. The retry
+    must not see that, so this builds the record again from the repeated request.
+    """
     record = outcome.record
     if outcome.verdict is not Verdict.GRANTED or record is None:
         return outcome
-    written = "" if wanted.display_name == record.name else wanted.display_name
-    as_stored = replace(wanted, name=record.name, written=written, adopted=record.adopted)
+    written = "" if request.display_name == record.name else request.display_name
+    as_stored = replace(request, name=record.name, written=written, adopted=record.adopted)
     first = granted_record(
         as_stored, record.create_revision, record.create_time_ms, record.granted_until_ms
     )
@@ -249,33 +299,36 @@ def _first_answer(outcome: Outcome, wanted: RequestedName) -> Outcome:
 
 
 def are_new(txn: Transaction, command: Register) -> bool:
-    """Whether the outcome table has none of these requests. May return False in error."""
+    """True if the outcome table has none of a register's ids. False if it may have one."""
     request_ids = command.request_ids
-    places = keys.outcome_keys(request_ids, command.names)
-    if len(places) >= SCAN_MIN:
-        # The ids of a batch differ only in their last bytes: one scan of their prefix finds any.
-        shared = min(request_ids)[:-_PLACE_BYTES]
-        if max(request_ids)[:-_PLACE_BYTES] == shared and txn.are_unread(places):
-            prefix = keys.OUTCOME_PREFIX + shared
-            return next(iter(txn.scan_beneath(prefix, prefix)), None) is None
-    return txn.get_many(places).count(None) == len(places)
+    outcome_keys = keys.outcome_keys(request_ids, command.names)
+    if len(outcome_keys) >= SCAN_MIN:
+        # The ids of a batch differ only in their last bytes, so one scan of their common prefix
+        # replaces all look-ups. But a scan misses what this log entry has written itself.
+        batch_id = min(request_ids)[:-_POSITION_BYTES]
+        is_one_batch = max(request_ids)[:-_POSITION_BYTES] == batch_id
+        if is_one_batch and txn.are_unread(outcome_keys):
+            prefix = keys.OUTCOME_PREFIX + batch_id
+            return next(iter(txn.scan_stored(prefix, prefix)), None) is None
+    return txn.get_many(outcome_keys).count(None) == len(outcome_keys)
 
 
-def granted_record(wanted: RequestedName, revision: int, time_ms: int, until_ms: int) -> Record:
+def granted_record(request: RequestedName, revision: int, time_ms: int, until_ms: int) -> Record:
     """Creates the record of a granted name.
 
     Args:
-        wanted: The request.
+        request: The request.
         revision: The revision of the grant.
         time_ms: The log time of the grant.
         until_ms: The log time at which the name expires; 0 means never.
     """
     return Record(
-        **{field: getattr(wanted, field) for field in _SHARED},
+        **{field: getattr(request, field) for field in _COMMON_FIELDS},
         create_revision=revision,
         mod_revision=revision,
         create_time_ms=time_ms,
         expire_time_ms=until_ms,
         granted_until_ms=until_ms,
-        fingerprint=b"" if wanted.ttl_ms == PERMANENT else asked_by(wanted),
+        # A record does not keep the `ttl_ms`, so that of a reservation cannot rebuild its request.
+        fingerprint=b"" if request.ttl_ms == PERMANENT else asked_by(request),
     )

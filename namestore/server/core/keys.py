@@ -89,6 +89,16 @@ def read_number(data: bytes) -> int:
     return int.from_bytes(data, "big")
 
 
+def time_in(key: bytes) -> int:
+    """The log time in the key of an index by time: of outcomes, hold-backs, expiries or claims."""
+    return read_number(key[1:9])
+
+
+def name_after_time(key: bytes) -> str:
+    """The name in a `held_back_end_key` or an `expiry_key`."""
+    return key[9:].decode()
+
+
 def namespace_of(name: str) -> str:
     """The namespace of a canonical name: the part before its first colon."""
     return name.partition(":")[0]
@@ -120,7 +130,7 @@ ScopedId = NewType("ScopedId", bytes)
 
 
 def scoped_id(request_id: bytes, name: str) -> ScopedId:
-    """The id of a request about a name, or about a namespace. Empty: about neither."""
+    """Joins a request id with the namespace of `name`, which may also be a namespace or empty."""
     return ScopedId(b"%b:%b" % (request_id, namespace_of(name).encode()))
 
 
@@ -133,7 +143,7 @@ def outcome_keys(request_ids: Sequence[bytes], names: Sequence[str]) -> list[byt
     """The keys of the outcomes of a batch, which has one request id for each name."""
     if len(count_by_namespace(names)) > 1:
         return [*map(outcome_key, map(scoped_id, request_ids, names))]
-    scope = scoped_id(b"", names[0])
+    scope = scoped_id(b"", names[0])  # usually one namespace, so compute its suffix only once
     return [OUTCOME_PREFIX + request_id + scope for request_id in request_ids]
 
 
