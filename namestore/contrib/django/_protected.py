@@ -6,7 +6,7 @@ gets a stand-in for checks, look-ups and errors.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any
 
@@ -15,15 +15,16 @@ from django.conf import settings
 from django.core import checks
 from django.core.exceptions import FieldDoesNotExist, ImproperlyConfigured
 from django.core.signals import setting_changed
-from django.db import DatabaseError, connections, models
+from django.db import DatabaseError, connections, models, router
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
 from namestore.api.names import NAMESPACE
 from namestore.contrib._claims._options import current_options
-from namestore.contrib._claims._triggers import comment_for, failure_in
-from namestore.contrib.django._connections import database_names
+from namestore.contrib._claims._triggers import claimed_as, comment_for, failure_in
+from namestore.contrib.django._connections import ClaimingConnection, database_names
 from namestore.contrib.django.fields import FieldValues, UniqueNameField, name_fields
+from namestore.errors import ConfigError
 
 
 class StandIn(UniqueNameField):
@@ -57,6 +58,47 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
     except ImproperlyConfigured as error:
         return [checks.Error(str(error), id="namestore.E001")]
     return []
+
+
+def check_triggers(databases: Sequence[str] | None = None, **_: Any) -> list[checks.CheckMessage]:
+    """The check of `check --deploy --database`: each protected column has its triggers there."""
+    try:
+        labels = database_names()
+        fields: list[UniqueNameField] = [*all_stand_ins()]
+    except ImproperlyConfigured:  # `check_settings` reports it
+        return []
+    for model in apps.get_models():
+        fields += [each for each in name_fields(model) if each.protected and each not in fields]
+    found: list[checks.CheckMessage] = []
+    for alias in databases or ():
+        if alias not in labels:  # a read replica, or a database without names
+            continue
+        for field in fields:
+            has_table = router.allow_migrate_model(alias, field.model)
+            if has_table and (problem := _problem(field, alias, labels[alias])):
+                found.append(problem)
+    return found
+
+
+def _problem(field: UniqueNameField, alias: str, label: str) -> checks.Error | None:
+    """Returns why the triggers in a database do not claim the names of a field, if they do not."""
+    subject = f"{field} is not protected in the database {alias!r}"
+    try:
+        if not isinstance(field, StandIn):
+            field.is_protected(alias)  # it raises, and knows all the options that the field needs
+            return None
+        claimed = claimed_as(ClaimingConnection(alias), field.described(alias))
+    except (ConfigError, ImproperlyConfigured) as error:
+        return checks.Error(f"{subject}: {error}", id="namestore.E015")
+    if claimed is None:
+        column = f"{field.model._meta.db_table}.{field.column}"
+        options = f"--namespace {field.namespace} --database {label}"
+        hint = f"Run namestore-cli protect for {column}, with {options}."
+        return checks.Error(f"{subject}: it has no working triggers.", hint, id="namestore.E015")
+    if claimed != (label, field.namespace):
+        text = f"{subject}: its triggers use the label {claimed[0]} and the namespace {claimed[1]}."
+        return checks.Error(text, "Make the settings and the triggers agree.", id="namestore.E015")
+    return None
 
 
 def watch_statements() -> None:

@@ -25,6 +25,7 @@ django.setup()
 
 def main() -> None:
     from django import forms
+    from django.core import checks
     from django.core.management import CommandError, call_command
     from django.db import IntegrityError, connections, models
     from django.utils import translation
@@ -84,8 +85,14 @@ def main() -> None:
     with pytest.raises(errors.ConfigError, match="--scope-column author_id"):
         Post(author=alice).save()
 
+    def unprotected() -> str:
+        tags, databases = [checks.Tags.database], ["us"]
+        return str(checks.run_checks(None, tags, True, databases))
+
+    assert "--scope-column author_id" in unprotected()
     protect("dj_member.name", "dj")
     protect("dj_post.slug", "dj-post", "--scope-column", "author_id")
+    assert "dj-post" not in unprotected()
     here.bulk_create([Member(name="bob"), Member(name="carl"), Member(name="dora")])
     here.filter(name="carl").update(name="carla")
     there.create(name="erin")
