@@ -55,6 +55,14 @@ def test_the_list_shows_sweeps_comparisons_and_counts(store: ObservedStore) -> N
     assert "rows 9, matching 4, missing 3, without a row 1, other differences 2" in listed
 
 
+def test_the_list_shows_the_gaps_that_an_agent_has_found(store: ObservedStore) -> None:
+    for gaps in (2, 0):
+        store.names.databases.report("ap", "ap/1", swept=True, uses={"user": []}, gaps=gaps)
+        listed = run_cli(store, "databases", "list", "ap").stdout
+        assert f"gaps={gaps}" in listed
+        assert ("/healthz" in listed) == bool(gaps)
+
+
 def test_the_only_copy_becomes_the_successor_after_a_yes(store: ObservedStore) -> None:
     """Its fields and its agents count as one copy."""
     refuse(store, "", "dump", "dump/server")

@@ -203,6 +203,9 @@ def test_gaps_are_reported_until_protect_is_repeated(names: NameStore, new_site:
         assert is_healthy or text in agent.log.read_text()
         assert agent.get("/readyz")[0] == agent.get("/livez")[0] == 200
 
+    def registry_knows(gaps: int) -> None:
+        eventually(lambda: names.databases.get(site.name).gaps == gaps, f"{gaps} gaps", 60)
+
     reports("no column is protected")
     t = new_table(
         site,
@@ -232,11 +235,15 @@ def test_gaps_are_reported_until_protect_is_repeated(names: NameStore, new_site:
         reports("ok\n")
         site.run(statement)
         reports(gap)
+        registry_knows(gaps=1)
         site.protect(f"{t}.name", "--release")
         assert_agree(names, t, site)
+        registry_knows(gaps=0)
     site.run(f"TRUNCATE late; DROP TABLE {t}")
     reports("the table is gone")
+    registry_knows(gaps=1)
     assert site.unprotect(f"{t}.name").code == 0
+    registry_knows(gaps=0)
 
 
 def test_metrics_are_those_that_are_documented(names: NameStore, eu: Site) -> None:

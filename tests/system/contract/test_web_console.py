@@ -9,6 +9,7 @@ import ssl
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -83,7 +84,9 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
                 compared = [Comparison("user", 1, rows=1200, matching=1199, missing=1)]
                 uses: dict[str, list[str]] = {"user": [], "email": []}
                 names.databases.report("us", "first", swept=True, uses=uses, compared=compared)
-                names.databases.report("ap", "db/new", swept=True, servers={"db/old": "db1:5432"})
+                names.databases.report("ap", "db/new", uses={"user": []})
+                servers = {"db/old": "db1:5432"}
+                names.databases.report("ap", "db/new", swept=True, servers=servers, gaps=2)
                 with pytest.raises(errors.WrongDatabase):
                     names.databases.report("us", "staging")
                 names.register_many([f"page:{each}" for each in range(60)])
@@ -414,9 +417,24 @@ def test_the_console_is_accessible(page: Any, tmp_path: Path) -> None:
     check("a dialog")
 
 
-def test_the_console_shows_databases_and_their_copies(page: Any) -> None:
+def open_databases(page: Any, sweep_s: int = 0, agent_s: int = 0) -> None:
+    """Opens the page, as if the last sweeps and the last reports of agents had these ages."""
+
+    def set_ages(route: Any) -> None:
+        answer, now = route.fetch().json(), datetime.now(UTC)
+        for database in answer["databases"]:
+            database["lastSweep"] = (now - timedelta(seconds=sweep_s)).isoformat()
+            for server in database["servers"]:
+                server["time"] = (now - timedelta(seconds=agent_s)).isoformat()
+        route.fulfill(json=answer)
+
     sign_in(page, "operator")
+    page.route("**/v1/databases*", set_ages)
     page.get_by_role("link", name="Databases").click()
+
+
+def test_the_console_shows_databases_and_their_copies(page: Any) -> None:
+    open_databases(page)
     row = page.get_by_role("table", name="Databases").get_by_role("row").filter(has_text="first")
     for text in ("email: never compared", "user: compared", "1,200 rows, 1 difference"):
         row.get_by_text(text).wait_for()
@@ -424,6 +442,20 @@ def test_the_console_shows_databases_and_their_copies(page: Any) -> None:
     page.get_by_role("table", name="Refused copies").get_by_text("staging").wait_for()
     for text in ("db/new", "db/old", "db1:5432"):
         page.get_by_role("table", name="Several servers").get_by_text(text).wait_for()
+
+
+@pytest.mark.parametrize(
+    ("sweep_s", "agent_s", "note"),
+    ((20, 20, None), (240, 240, "overdue"), (20, 240, "its agents are overdue")),
+)
+def test_the_console_shows_gaps_and_overdue_sweeps(
+    page: Any, sweep_s: int, agent_s: int, note: str | None
+) -> None:
+    open_databases(page, sweep_s, agent_s)
+    row = page.get_by_role("table", name="Databases").get_by_role("row").filter(has_text="2 gaps")
+    row.get_by_text("/healthz").wait_for()
+    assert row.locator(".good").count() == (0 if note else 1)
+    assert row.get_by_text("overdue").all_inner_texts() == ([note] if note else [])
 
 
 def test_the_console_shows_a_pending_first_policy(page: Any) -> None:
