@@ -1,1 +1,1 @@
-"""Checks what namestore needs of its environment. A failed check raises `NotInstalled`."""
+"""What namestore needs of its environment. A failed check of it raises `NotInstalled`."""

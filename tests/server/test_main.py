@@ -66,6 +66,13 @@ def test_main_starts_the_requested_node(run: Run, tmp_path: Path) -> None:
     assert run("--version")[1] == f"namestore-server, version {__version__}\n"
 
 
+def test_a_node_for_development_warns_if_it_is_not_on_loopback(run: Run) -> None:
+    for address, is_open in (("0.0.0.0:7101", True), ("127.0.0.1:7101", False)):
+        code, output = run("--dev", "--grpc", address)
+        assert (code, "serving dev" in output) == (0, True)
+        assert ("including web pages" in output) == is_open
+
+
 def test_check_reports_obstacles_to_starting(run: Run, tmp_path: Path) -> None:
     file, data = tmp_path / "cluster.toml", tmp_path / "data"
 
@@ -97,7 +104,6 @@ def test_check_reports_obstacles_to_starting(run: Run, tmp_path: Path) -> None:
         (("--config", EXAMPLE, "--node", "n1", "--data-dir", "x"), "require --dev"),
         (("--config", "none.toml", "--node", "n1"), "none.toml does not exist"),
         (("--config", EXAMPLE, "--node", "n9"), "'n9'; the configuration lists n1, n2, n3"),
-        (("--dev", "--grpc", "0.0.0.0:1"), "not loopback"),
         (("--dev", "--grpc", "7101"), "host:port"),
     ),
 )

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import signal
-import threading
 from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
+from namestore._platform.signals import stopped_by_sigterm
 from namestore.cli.options import CliSession, command, connection
 from namestore.cli.output import DONE, shown
 
@@ -34,10 +33,8 @@ def monitor_command(session: CliSession, dry_run: bool) -> int:
     settings, session.config = load(session.config), None
     session.select_registry()
     endpoints, access = connection(session)
-    stop = threading.Event()
-    # In a thread, because this one may hold the event's lock.
-    signal.signal(signal.SIGTERM, lambda *_: threading.Thread(target=stop.set).start())
-    Monitor(settings, endpoints, access, partial(_print, session), dry_run=dry_run).run(stop)
+    with stopped_by_sigterm() as stop:
+        Monitor(settings, endpoints, access, partial(_print, session), dry_run=dry_run).run(stop)
     return DONE
 
 

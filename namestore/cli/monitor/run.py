@@ -128,6 +128,13 @@ class Monitor:
             ConfigError: The address for the metrics cannot be used.
             InvalidRequest: The nodes run on PostgreSQL.
         """
+
+        def kill_commands_on_stop() -> None:
+            # Without waiting for the present look: the process may exit before that has ended.
+            stop.wait()
+            self._hosts.stop()
+
+        threading.Thread(target=kill_commands_on_stop, daemon=True).start()
         with ExitStack() as stack:
             stack.callback(lambda: self._store.close())
             stack.enter_context(self._threads)

@@ -64,7 +64,7 @@ def unused_letters() -> frozenset[str]:
         InvariantViolation: The packaged file is not the one this version was tested with.
     """
     runs = list(_ALSO_UNUSED)
-    for first, last, types in _TYPE_LINE.findall(packaged_table("IdentifierType.txt", packed=True)):
+    for first, last, types in _TYPE_LINE.findall(packaged_table("IdentifierType.txt")):
         named = set(types.split()) - {"Not_XID"}
         if named and named <= _UNUSED_TYPES:
             runs.append((int(first, 16), int(last or first, 16)))

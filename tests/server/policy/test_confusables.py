@@ -25,7 +25,7 @@ from namestore.server.policy.confusables import (
 def _confusable_lines() -> list[tuple[str, str]]:
     """Source and target of every line of the packaged table, read apart from the code's reader."""
     found = []
-    for line in packaged_table("confusables.txt", packed=True).splitlines():
+    for line in packaged_table("confusables.txt").splitlines():
         columns = line.partition("#")[0].split(";")
         if len(columns) >= 3:
             source, target = (
@@ -101,11 +101,11 @@ def test_messages_escape_every_invisible_character() -> None:
 
 
 def test_the_packaged_tables_are_the_pinned_ones() -> None:
-    text = packaged_table("confusables.txt", packed=True)
+    text = packaged_table("confusables.txt")
     assert "# Version: 16.0.0" in text
     assert f"# total: {len(_confusable_lines())}" in text
     assert "# Version: 16.0.0" in packaged_table("properties.txt")
-    assert "# Version: 16.0.0" in packaged_table("IdentifierType.txt", packed=True)
+    assert "# Version: 16.0.0" in packaged_table("IdentifierType.txt")
     assert sha256(text.encode()).hexdigest() == confusables.SHA256["confusables.txt"]
     licence = resources.files("namestore.server.policy").joinpath("data", "LICENSE-UNICODE.txt")
     assert "SPDX-License-Identifier: Unicode-3.0" in licence.read_text(encoding="utf-8")

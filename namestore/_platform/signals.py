@@ -1,0 +1,74 @@
+"""Makes SIGTERM end each service within seconds.
+
+Every service is safe to kill at any time. So a service that is still starting exits at once, and a
+service that waits for a database or a node gets only a few seconds to finish its work.
+
+This module imports little, because the commands use it before they import anything else.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+# Less than the 10 seconds after which Docker kills a container.
+STOP_SECONDS_MAX = 8.0
+_TERMINATED = 128 + signal.SIGTERM
+
+
+def exit_on_sigterm() -> None:
+    """Makes SIGTERM end the process at once, until another handler is set. For the main thread.
+
+    That is the default, except for process 1, as in a container: Linux drops each signal for which
+    that process has no handler.
+    """
+    if os.getpid() == 1:
+        signal.signal(signal.SIGTERM, lambda *_: os._exit(_TERMINATED))
+
+
+def exit_soon() -> threading.Timer:
+    """Starts a timer that ends the process after `STOP_SECONDS_MAX`, whatever it is doing."""
+    timer = threading.Timer(STOP_SECONDS_MAX, os._exit, [_TERMINATED])
+    timer.daemon = True
+    timer.start()
+    return timer
+
+
+@contextmanager
+def stopped_by_sigterm() -> Iterator[threading.Event]:
+    """Yields an event that SIGTERM sets. If the block does not end soon after, the process exits.
+
+    Outside the main thread, the event is never set, because only that thread can handle signals.
+    """
+    import socket
+
+    stop = threading.Event()
+    if threading.current_thread() is not threading.main_thread():
+        yield stop
+        return
+
+    # Python runs no handler while the main thread waits inside a C library, such as the driver of
+    # a database that hangs. But it writes each signal's number to a socket, which a thread reads.
+    reader, writer = socket.socketpair()
+    writer.setblocking(False)
+    timers: list[threading.Timer] = []
+
+    def watch() -> None:
+        while numbers := reader.recv(64):
+            if signal.SIGTERM in numbers:
+                timers.append(exit_soon())
+                stop.set()
+        for timer in timers:  # the block has ended in time
+            timer.cancel()
+
+    watcher = threading.Thread(target=watch, name="namestore-signals", daemon=True)
+    watcher.start()
+    with reader, ExitStack() as undo:
+        undo.callback(watcher.join)
+        undo.callback(writer.close)
+        undo.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(writer.fileno()))
+        undo.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, lambda *_: None))
+        yield stop
