@@ -17,6 +17,20 @@ x-node: &node
   restart: unless-stopped
   # At least drain_timeout_ms in cluster.toml.
   stop_grace_period: 60s
+  # Each node listens at its host name. The image has Python, but no curl.
+  healthcheck:
+    test:
+      - CMD
+      - python
+      - -c
+      - |
+        import http.client, socket, sys
+        node = http.client.HTTPConnection(socket.gethostname(), 7301, timeout=4)
+        node.request("GET", "/readyz")
+        sys.exit(node.getresponse().status != 200)
+    interval: 5s
+    timeout: 5s
+    start_period: 60s
 
 services:
   n1:
