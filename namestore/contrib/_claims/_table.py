@@ -1,5 +1,27 @@
 """The table of claims in each kind of database, and what it tells about a claim's transaction.
 
+When Alice signs up, her transaction inserts a random *claim id* into `namestore_claims`, and claims
+her name at the registry under that id. If her process dies, another one must *settle* the claim:
+tell the registry whether the transaction has committed. A query cannot tell an open transaction
+from one that has rolled back, because it sees the id of neither. So that process *probes*: it tries
+to insert the same id, and undoes the insert.
+
+    the insert           the claim's transaction
+    waits                is OPEN
+    violates the key     has COMMITTED
+    succeeds             has ROLLED_BACK, or ran ELSEWHERE
+
+ELSEWHERE is for copies. A dump of the database eu is loaded for tests, and keeps the *label* "eu".
+It lacks the ids of the original's new claims, and must not conclude that they have rolled back. So
+an id has the form `<origin>.<identity>.<random digits>`:
+
+- The *origin* says which table has the id. It is computed from facts that a dump does not keep.
+- The *identity* is what the registry knows the database by; it refuses calls with another one.
+  PostgreSQL's is computed, too. The others store a random one in the table `namestore_state`.
+
+A *sweep* settles the claims of dead processes, about once a minute. `ClaimsTable` has the common
+steps. Read it with `_PostgreSQL` first, and skip SQLite and MySQL.
+
 Invariants: every statement names the table with its schema, so all tenants of a database share it.
 A missing id means a rollback only in the database that made the claim. `ClaimsTable.committed`
 returns an id only when a crash cannot undo its commit.
@@ -89,21 +111,18 @@ class TransactionState(Enum):
     OPEN = auto()
     COMMITTED = auto()  # or it is the transaction that asks
     ROLLED_BACK = auto()
-    ELSEWHERE = auto()  # in another database with the same name
+    ELSEWHERE = auto()  # in another database with the same label
 
 
 class ClaimsTable(ABC):
-    """The table of claims, for one operation on one connection. `table_of` creates it.
-
-    The registry binds a label to the *identity* of the database. The *origin* of the table tells
-    which claims were made in it. See "Two databases with one label" in docs/claims.md.
-    """
+    """The table of claims, for one operation on one connection. `table_of` creates it."""
 
     # What the code of an error of a probe says about the transaction.
     _MEANINGS: Mapping[str, TransactionState]
     _SCHEMA_DEFAULT = ""
     _QUOTE = '"'
     _KEEP_EXISTING = "ON CONFLICT DO NOTHING"
+    # The first statement of `reading`, if it needs one.
     _BEFORE_READING = ""
 
     def __init__(self, connection: Connection) -> None:
@@ -169,17 +188,28 @@ class ClaimsTable(ABC):
             return "".join(self._run(f"SELECT value FROM {self._state} WHERE id = :id", id=key))
 
     def change_state(self, key: str, before: str, value: str) -> None:
-        """Stores a value, unless the one `before` is gone, or another writer is in the way."""
+        """Changes a value in the table of state from `before`, which is empty for a new key.
+
+        It does nothing if the value is no longer `before`. Say that a sweep reads its position, and
+        a failover then rewinds that position. The sweep must not move it past the lost commits.
+
+        It also gives up silently if another writer is in the way. A later call tries again.
+        """
         if value == before:
             return
-        sql = f"INSERT INTO {self._state} (id, value) VALUES (:id, :value) {self._KEEP_EXISTING}"
+        parameters = {"id": key, "value": value}
         if before:
             sql = f"UPDATE {self._state} SET value = :value WHERE id = :id AND value = :before"
+            parameters["before"] = before
+        else:
+            insert = f"INSERT INTO {self._state} (id, value) VALUES (:id, :value)"
+            sql = f"{insert} {self._KEEP_EXISTING}"
         try:
             with self._connection.atomic_statement():
-                self._run(sql, id=key, value=value, **({"before": before} if before else {}))
+                self._run(sql, **parameters)
         except Exception as error:  # those of any database driver
-            if code_of(error) not in (*self._MEANINGS, _SERIALIZATION_FAILURE):
+            is_conflict = code_of(error) in (*self._MEANINGS, _SERIALIZATION_FAILURE)
+            if not is_conflict:
                 raise
 
     def insert(self, claim_id: str) -> None:
@@ -208,20 +238,21 @@ class ClaimsTable(ABC):
             self._run(f"DELETE FROM {self._name}{condition}", **parameters)
 
     def probe(
-        self, claim_ids: Sequence[str], until: float = 0
+        self, claim_ids: Sequence[str], deadline: float = 0
     ) -> dict[TransactionState, list[str]]:
-        """Finds out what became of the transactions of claims.
+        """Finds out what became of the transactions of claims. Returns the ids by their state.
 
         Args:
             claim_ids: The claims.
-            until: How long to wait for open transactions, by `time.monotonic`.
+            deadline: Until when to wait for open transactions, by `time.monotonic`.
         """
         found: dict[TransactionState, list[str]] = {state: [] for state in TransactionState}
         for claim_id in claim_ids:
-            is_busy = self._is_busy(found[TransactionState.OPEN])
-            found[TransactionState.OPEN if is_busy else self._probe(claim_id, until)].append(
-                claim_id
-            )
+            if self._should_stop_probing(found[TransactionState.OPEN]):
+                state = TransactionState.OPEN  # which is always safe: the claim stays pending
+            else:
+                state = self._probe(claim_id, deadline)
+            found[state].append(claim_id)
         return found
 
     def begin_sweep(self) -> None:
@@ -236,32 +267,39 @@ class ClaimsTable(ABC):
     def _describe(self) -> str:
         """Returns what `origin` hashes. It is not stored, because copies would have it too."""
 
-    def _probe(self, claim_id: str, until: float) -> TransactionState:
-        """Tries to insert the id. A query could not tell an open transaction from a rollback."""
+    def _probe(self, claim_id: str, deadline: float) -> TransactionState:
+        """Tries to insert the id, and undoes that. `_MEANINGS` says what an error means."""
         try:
             # The inner savepoint also protects a connection in autocommit, which would keep the id.
             with self._connection.atomic(), self._connection.atomic():
-                self._limit_waiting(until)
+                self._limit_waiting(deadline)
                 self.insert(claim_id)
-                found = self._without_id(claim_id)
+                found = self._state_without_id(claim_id)
                 raise Undo
         except Undo:
             return found
         except Exception as error:  # noqa: BLE001  # those of any database driver
             return self._meaning(error)
 
-    def _limit_waiting(self, until: float) -> None:  # noqa: B027
+    def _limit_waiting(self, deadline: float) -> None:  # noqa: B027
         """Limits how long statements wait for locks, until the savepoint is rolled back."""
 
-    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+    def _should_stop_probing(self, open_ids: Sequence[str]) -> bool:
         """Returns True if further probes are not worth their time after these open claims."""
         del open_ids
         return False
 
-    def _without_id(self, claim_id: str) -> TransactionState:
-        origin, has_origin, rest = claim_id.partition(".")  # other programs may use none
-        is_own = not has_origin or self._is_own(origin) or rest.split(".")[0] in self.replaced
-        return TransactionState.ROLLED_BACK if is_own else TransactionState.ELSEWHERE
+    def _state_without_id(self, claim_id: str) -> TransactionState:
+        """Returns what it means that this table lacks an id, and no transaction is inserting it.
+
+        It means a rollback only if the claim was made here, or in a database that this one has
+        replaced. Other programs may use ids without an origin, which count as made here.
+        """
+        origin, dot, rest = claim_id.partition(".")
+        identity = rest.split(".")[0]
+        if not dot or self._is_own(origin) or identity in self.replaced:
+            return TransactionState.ROLLED_BACK
+        return TransactionState.ELSEWHERE
 
     def _is_own(self, origin: str) -> bool:
         return origin == self.origin()
@@ -300,7 +338,10 @@ class _PostgreSQL(ClaimsTable):
     }
 
     def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
-        """The lock is a write, so its commit waits until all earlier commits are on disk, too."""
+        """Locks the ids, to wait for the disk.
+
+        A lock is a write, so its commit waits until all earlier commits are on disk, too.
+        """
         condition, parameters = _among(among)
         with self._connection.atomic_statement():
             return self._run(
@@ -314,46 +355,60 @@ class _PostgreSQL(ClaimsTable):
             self._describe(is_sweep=True)
 
     def _describe(self, *, is_sweep: bool = False) -> str:
-        """A physical standby has the same description.
+        """Returns the ids of the server's data directory and of the database, and the schema.
 
-        Two applications in one database would delete each other's ids. So without a given schema,
-        only a tenant's search path may lead to another table. It is set in the session.
+        A standby has the same description as its primary, and a dump has another one. This also
+        sets the identity, and raises if the table is missing or may be the wrong one.
+
+        Say that an application has its own table of claims on its search path, but has not given
+        its schema. It would use the table in `public`, and two applications would delete each
+        other's ids. So the search path must not lead to another table, with two exceptions.
         """
-        is_tenant = "(SELECT source = 'session' FROM pg_settings WHERE name = 'search_path')"
-        may_differ = "true" if self._connection.schema else "false" if is_sweep else is_tenant
-        for found in self._run(
+        if self._connection.schema:  # the application has said which table it means
+            may_differ = "true"
+        elif is_sweep:
+            may_differ = "false"
+        else:  # a path that was set in the session is that of a tenant, whose table is not used
+            may_differ = "(SELECT source = 'session' FROM pg_settings WHERE name = 'search_path')"
+        # There is no row if the table is missing, and an empty text if the path leads elsewhere.
+        rows = self._run(
             f"SELECT CASE WHEN to_regclass('{TABLE}') <> to_regclass(:name) AND NOT {may_differ} "
             "THEN '' ELSE concat(system_identifier, '/', oid) END "
             "FROM pg_control_system(), pg_database "
             "WHERE datname = current_database() AND to_regclass(:name) IS NOT NULL",
             name=self._name,
-        ):
-            if not found:
-                raise ConfigError(
-                    f"the search path leads to another table {TABLE} than that in 'public'; give "
-                    f"the schema of the right one to {_SETTINGS}"
-                )
-            self._identity = _hashed(found)
-            return f"{found}/{self._schema}"
-        raise self._missing()
+        )
+        if not rows:
+            raise self._missing()
+        if not (database := rows[0]):
+            raise ConfigError(
+                f"the search path leads to another table {TABLE} than that in 'public'; give "
+                f"the schema of the right one to {_SETTINGS}"
+            )
+        self._identity = _hashed(database)
+        return f"{database}/{self._schema}"
 
-    def _probe(self, claim_id: str, until: float) -> TransactionState:
+    def _probe(self, claim_id: str, deadline: float) -> TransactionState:
         with self._connection.atomic():
             if self.has(claim_id):  # a failed insert would be an error in the server's log
                 return TransactionState.COMMITTED
-        return super()._probe(claim_id, until)
+        return super()._probe(claim_id, deadline)
 
-    def _without_id(self, claim_id: str) -> TransactionState:
-        """Leaves the claims of this database's triggers to their agents, which have their ids."""
-        found = super()._without_id(claim_id)
+    def _state_without_id(self, claim_id: str) -> TransactionState:
+        """Also counts the claims of this database's protected columns as open.
+
+        Their ids are in the table of `protect`, whose agents settle them. They are no sign of a
+        second database with this label.
+        """
+        found = super()._state_without_id(claim_id)
         if found is TransactionState.ELSEWHERE:
             of_triggers = self._describe().removesuffix(self._schema) + PROTECT_SCHEMA
             if claim_id.startswith(f"{_hashed(of_triggers)}."):
                 return TransactionState.OPEN
         return found
 
-    def _limit_waiting(self, until: float) -> None:
-        wait_ms = max(1, round(1000 * (until - time.monotonic())))  # 0 would mean no limit
+    def _limit_waiting(self, deadline: float) -> None:
+        wait_ms = max(1, round(1000 * (deadline - time.monotonic())))  # 0 would mean no limit
         self._run(f"SET LOCAL lock_timeout = {wait_ms}")
 
 
@@ -368,6 +423,7 @@ class _SQLite(ClaimsTable):
     }
 
     def lock(self) -> None:
+        """Takes the lock for writing, with a statement that deletes nothing."""
         self._run(f"DELETE FROM {self._name} WHERE 0")
 
     def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
@@ -378,7 +434,10 @@ class _SQLite(ClaimsTable):
         return found
 
     def _describe(self) -> str:
-        """Not the path or the device, which differ between containers with one volume."""
+        """Returns the inode of the file, and sets the identity.
+
+        The path and the device would not do: they differ between containers with one volume.
+        """
         with needing(self._state):
             found = self._of_file(f"coalesce(({self._stored_identity}), '') || '/' || file")
         self._identity, path = found.split("/", 1)
@@ -393,12 +452,16 @@ class _SQLite(ClaimsTable):
             return found
         raise self._missing()
 
-    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+    def _should_stop_probing(self, open_ids: Sequence[str]) -> bool:
+        """While one writer has the lock, each further probe would only wait for it again."""
         return bool(open_ids)
 
 
 def _sync_sqlite(path: str) -> None:
-    """Writes the end of each commit to disk: an entry of the log, or the removal of the journal.
+    """Makes sure that all commits so far are on disk.
+
+    A commit ends with an entry in the file `-wal`, or by emptying or removing the file `-journal`.
+    SQLite need not wait for the disk there, so this syncs both files and their directory.
 
     SQLite syncs the database file itself. Closing that file here would drop SQLite's locks on it.
     """
@@ -441,13 +504,16 @@ _checked: set[str] = set()
 
 
 class _MySQL(ClaimsTable):
-    """InnoDB keeps locks until the transaction ends, also those of an undone savepoint.
+    """MySQL needs its own probes, and its own way to survive a failover.
 
-    So probes do not queue for a lock, which could leave one on a gap and block other sign-ups. They
-    poll. Queries lock, because only then do they ignore the isolation level.
+    InnoDB keeps locks until the transaction ends, also those of an undone savepoint. A statement
+    that finds no row can lock the *gap* between the neighbouring keys, which blocks other sign-ups.
+    So probes do not queue for a lock, which could leave one on a gap. They poll. Queries lock,
+    because only then do they ignore the isolation level.
 
-    A replica has another origin than its primary. Each sweep therefore notes the origin in the
-    table, and a promoted replica accepts the origins that it finds there.
+    A replica has another origin than its primary, but after a failover it must decide the primary's
+    claims. Each sweep therefore writes a *note* with its origin into the table. Replication copies
+    the note, and a promoted replica accepts the origins that it finds there.
     """
 
     _QUOTE = "`"
@@ -475,12 +541,14 @@ class _MySQL(ClaimsTable):
                 self.delete_one(claim_id)
 
     def begin_sweep(self) -> None:
+        """Checks the settings, and replaces this origin's note by one with the present time."""
         with self._connection.atomic():
             self._check_settings()
-            own = f"{_NOTE}{self.origin()}."
+            prefix = f"{_NOTE}{self.origin()}."
             (now,) = self._run("SELECT UNIX_TIMESTAMP()")
-            note = f"{own}{now}"
-            older = [each for each in self._notes() if each.startswith(own) and each < note]
+            note = f"{prefix}{now}"
+            older = [each for each in self._notes() if each.startswith(prefix) and each < note]
+        # Insert before deleting, so that a failover in between still finds a note.
         with self._connection.atomic():
             self._run(f"INSERT IGNORE INTO {self._name} (id) VALUES (:id)", id=note)
         if older:
@@ -497,6 +565,7 @@ class _MySQL(ClaimsTable):
     def has_new_identity(self) -> bool:
         if self._identity:
             return False
+        # Only a query that locks sees a row that is newer than the transaction's snapshot.
         self._identity = "".join(self._run(f"{self._stored_identity} {self._SHARED}"))
         return bool(self._identity)
 
@@ -510,81 +579,101 @@ class _MySQL(ClaimsTable):
                     f"claims are not safe with {name} = {value}, because {reason}; use a single "
                     "primary without this setting"
                 )
-        return not found
+        return not found  # all that can remain in `found` is one of `_NO_GAP_LOCKS`
 
     @cached_property
     def _locks_gaps(self) -> bool:
         return self._check_settings()
 
     def _describe(self) -> str:
-        """It begins with the time at which this server created the table."""
+        """Returns the time at which this server created the table, the server's id, and the schema.
+
+        Every claim needs this, so the same query also reads the identity, and what shows that
+        claims are safe. It raises `ConfigError` if they are not.
+        """
+        # `execute` returns only one column, so the values are joined with "/". Without HEX, the
+        # collation of the identity could conflict with those of the other values.
         sql = (
             f"SELECT CONCAT_WS('/', HEX(COALESCE(({self._stored_identity}), '')), {_IS_DURABLE}, "
             f"engine, FLOOR(UNIX_TIMESTAMP(create_time)), {self._SERVER_ID}) "
             "FROM information_schema.tables WHERE table_schema = :schema AND table_name = :name"
-        )  # without HEX, the collations could conflict
+        )
         with needing(self._state):
             rows = self._run(sql, schema=self._schema, name=TABLE)
-        for found in rows:
-            identity, is_durable, engine, description = f"{found}/{self._schema}".split("/", 3)
-            self._identity = self._identity or bytes.fromhex(identity).decode()
-            if is_durable != "1":
-                _refuse_lost_commits(
-                    "set innodb_flush_log_at_trx_commit = 1 and, with a binary log, sync_binlog = 1"
-                )
-            _require_innodb(TABLE, engine)
-            if description not in _checked:
-                self._check_settings()
-                _checked.add(description)
-            return description
-        raise self._missing()
+        if not rows:
+            raise self._missing()
+        hex_identity, is_durable, engine, description = f"{rows[0]}/{self._schema}".split("/", 3)
+        self._identity = self._identity or bytes.fromhex(hex_identity).decode()
+        if is_durable != "1":
+            _refuse_lost_commits(
+                "set innodb_flush_log_at_trx_commit = 1 and, with a binary log, sync_binlog = 1"
+            )
+        _require_innodb(TABLE, engine)
+        if description not in _checked:
+            self._check_settings()
+            _checked.add(description)
+        return description
 
     def _is_own(self, origin: str) -> bool:
-        """A note that is older than this server's table came with a dump, not by replication."""
+        """Returns True for this table's origin, and for that of a primary that it has replicated.
+
+        A dump has the notes of its original, too. But those are older than the table into which the
+        dump was loaded. Only replication brings a note that is newer.
+        """
         if super()._is_own(origin):
             return True
-        created = int(self._describe().partition("/")[0])
-        return any(
-            noted == origin and int(seconds) > created
-            for _, noted, seconds in (each.split(".") for each in self._notes())
-        )
+        table_created_s = int(self._describe().partition("/")[0])
+        for note in self._notes():
+            _, noted_origin, noted_s = note.split(".")
+            if noted_origin == origin and int(noted_s) > table_created_s:
+                return True
+        return False
 
     def _notes(self) -> Sequence[str]:
         # At SERIALIZABLE, a query without a lock would wait.
         sql = f"SELECT id FROM {self._name} WHERE id LIKE :notes {self._SHARED} SKIP LOCKED"
         return self._run(sql, notes=f"{_NOTE}%")
 
-    def _probe(self, claim_id: str, until: float) -> TransactionState:
-        # No savepoint: an error undoes only its statement, or after a deadlock, everything.
-        is_inside = self._connection.in_transaction
-        with nullcontext() if is_inside else self._connection.atomic():
-            attempt = self._by_insert if self._locks_gaps and is_inside else self._by_query
+    def _probe(self, claim_id: str, deadline: float) -> TransactionState:
+        """Polls until the claim's transaction has ended, or until the deadline."""
+        # No savepoint is needed: an error undoes only its statement, and a deadlock everything.
+        is_in_transaction = self._connection.in_transaction
+        with nullcontext() if is_in_transaction else self._connection.atomic():
+            # A query is faster. But if it locks a gap, that lock lasts as long as the caller's
+            # transaction, and blocks other sign-ups.
+            must_insert = self._locks_gaps and is_in_transaction
+            attempt = self._probe_by_insert if must_insert else self._probe_by_query
             while True:
                 try:
                     return attempt(claim_id)
                 except Exception as error:  # noqa: BLE001  # those of any database driver
-                    found = self._meaning(error)
-                if found is not TransactionState.OPEN or time.monotonic() >= until:
-                    return found
-                self._run(f"DO SLEEP({_POLL_SECONDS})")  # so that an event loop continues
+                    state = self._meaning(error)
+                if state is not TransactionState.OPEN or time.monotonic() >= deadline:
+                    return state
+                # The server sleeps, because `time.sleep` would stop an event loop.
+                self._run(f"DO SLEEP({_POLL_SECONDS})")
 
-    def _by_query(self, claim_id: str) -> TransactionState:
+    def _probe_by_query(self, claim_id: str) -> TransactionState:
         if self._select([claim_id], f"{self._SHARED} NOWAIT"):
             return TransactionState.COMMITTED
-        return self._without_id(claim_id)
+        return self._state_without_id(claim_id)
 
-    def _by_insert(self, claim_id: str) -> TransactionState:
-        """It locks no gap, unlike a query. But MySQL waits for at least a second."""
+    def _probe_by_insert(self, claim_id: str) -> TransactionState:
+        """Inserts the id and deletes it. If the id is in use, this raises the error of the insert.
+
+        Unlike a query, it locks no gap. But for an open claim, MySQL waits for at least a second.
+        """
         (before,) = self._run("SELECT @@innodb_lock_wait_timeout")
         self._run("SET innodb_lock_wait_timeout = 0")
         try:
             self.insert(claim_id)
         finally:
             self._run(f"SET innodb_lock_wait_timeout = {before}")
-        self.delete_one(claim_id)  # undoing the insert would lock the gap
-        return self._without_id(claim_id)
+        self.delete_one(claim_id)  # rolling back to a savepoint would lock the gap
+        return self._state_without_id(claim_id)
 
-    def _is_busy(self, open_ids: Sequence[str]) -> bool:
+    def _should_stop_probing(self, open_ids: Sequence[str]) -> bool:
+        """Each further open claim would cost `_probe_by_insert` another second."""
         return bool(open_ids) and self._locks_gaps and self._connection.in_transaction
 
 
@@ -682,7 +771,10 @@ def _among(claim_ids: Sequence[str] | None) -> tuple[str, dict[str, str]]:
 
 
 def code_of(error: BaseException | None) -> str:
-    """Returns the code of a driver's error; may be empty."""
+    """Returns the database's code for an error, such as "23505"; may be empty.
+
+    Frameworks wrap the error of the driver, so it follows the chain of causes.
+    """
     while error is not None:
         if error.args and isinstance(error.args[0], int):  # the drivers of MySQL
             return str(error.args[0])
