@@ -1,5 +1,9 @@
 """Exports the whole state in chunks, and restores an empty registry from them.
 
+A *row* is here a key of the state with its value, and a *chunk* has up to 1,000 rows. `chunks`
+reads them from a registry. `restore_command` makes a command of each chunk, and `restore` applies
+that command in the new registry. Every chunk carries the backup's metadata, which identifies it.
+
 A restored registry has the records, times, history, hold-backs and remembered requests of the
 original. The restore does not check names against policies, so names that are older than a rule
 come back, too. The registry begins closed; see `closing`.
@@ -18,9 +22,7 @@ from msgspec.msgpack import Decoder
 from namestore.errors import InvalidRequest, InvariantViolation
 from namestore.server.core import keys
 from namestore.server.core.closing import close
-from namestore.server.core.commands import (
-    Restore,
-)
+from namestore.server.core.commands import Restore
 from namestore.server.core.integrity import KINDS, Row
 from namestore.server.core.keys import StateReader
 from namestore.server.core.transaction import Transaction
@@ -96,11 +98,12 @@ def restore_command(chunk: bytes, cause: Cause = Cause.RESTORED) -> Restore:
 
 def restore(txn: Transaction, command: Restore) -> Outcome:
     """Stores a chunk if the registry has never changed. The last chunk completes the restore."""
-    known = txn.get(keys.RESTORE_KEY)
+    begun_meta = txn.get(keys.RESTORE_KEY)  # that of the backup whose chunks have arrived so far
     if txn.revision:
-        came_twice = command.is_last and command.meta == known
-        return Outcome(Verdict.ACCEPTED if came_twice else Verdict.STALE_FENCE, txn.revision)
-    if known not in (None, command.meta):
+        # The registry is in use, or the restore is complete. Only a retry of its end succeeds.
+        is_retry = command.is_last and command.meta == begun_meta
+        return Outcome(Verdict.ACCEPTED if is_retry else Verdict.STALE_FENCE, txn.revision)
+    if begun_meta not in (None, command.meta):
         return Outcome(Verdict.STALE_FENCE, 0)  # do not mix the rows of two backups
     for key, value in command.rows:
         txn.put(key, value)

@@ -1,13 +1,17 @@
-"""What the registry itself knows about the last holder of a name.
+"""What the registry itself knows about the rows that had a name before.
 
-A policy judges only new names. A name is not new to the row that has just given it up, so that row
-can take it back without the right `override`.
+A policy judges only new names. Suppose that Al's account is older than the rule that a name has
+three letters. Al deactivates the account, which releases user:al, and activates it a day later. The
+name is not new to that row, so the row may take it back without the right `override`.
+`last_holding` finds the proof: the name is still held back for that row, or still pending.
 
-A database can also lose the commit with which a row gave a name up. So the feed notes such rows,
-and while it keeps that event, `had_name` lets an adoption give the name back.
+A database can also lose the commit with which a row gave a name up, so that the row has the name
+again. By then the hold-back may be over, or another owner may have had the name. So the feed of
+changes notes each row that loses a name. While the feed keeps that event, `had_name` lets an
+adoption give the name back.
 
-Invariant: the last holder comes from the state, never from the caller. Staff remove it together
-with the hold-back.
+Invariant: the last holder comes from the state, never from the caller. When staff release a name
+without a hold-back, they remove this proof too.
 """
 
 from __future__ import annotations
@@ -23,32 +27,36 @@ from namestore.server.core.values import HeldBack, HolderRow, Record, decode_pen
 def last_holding(txn: Transaction, name: str, row: HolderRow) -> Record | HeldBack | None:
     """The hold-back, or the pending record, which shows that a row had a name last; or None.
 
-    The owner, the database and the spelling must all match: another spelling may imitate a name.
+    The owner, the database and the spelling must all match. The spelling matters because "Ian"
+    looks like "lan", and "ian" does not. If the name was stored without a database, any matches.
     """
-    found, known = _last_rows(txn, name)
-    is_known = row in known or HolderRow(row.owner, "", row.written) in known
-    return found if row.owner and is_known else None
+    proof, last_rows = _last_rows(txn, name)
+    had_it_last = row in last_rows or HolderRow(row.owner, "", row.written) in last_rows
+    return proof if row.owner and had_it_last else None
 
 
 def _last_rows(
     txn: Transaction, name: str
 ) -> tuple[Record | HeldBack | None, tuple[HolderRow, ...]]:
     """The hold-back or the pending record of a name, and the rows that had the name last."""
-    left = txn.held_back(name)
-    if left is not None and left.owner and left.until_ms > txn.time_ms:
-        return left, (HolderRow(left.owner, left.database, left.written),)
+    hold_back = txn.held_back(name)
+    if hold_back is not None and hold_back.owner and hold_back.until_ms > txn.time_ms:
+        return hold_back, (HolderRow(hold_back.owner, hold_back.database, hold_back.written),)
+    # The claim that gives the name up may not be settled yet. Then the record still has the row.
     record = txn.record(name)
-    data = txn.get(keys.pending_key(name)) if record and record.pending else None
-    if record and data and not any(mark.skip_hold_back for mark in decode_pending(data).marks):
-        return record, record.rows
-    return None, ()
+    if record is None or not record.pending:
+        return None, ()
+    data = txn.get(keys.pending_key(name))
+    if not data or any(mark.skip_hold_back for mark in decode_pending(data).marks):
+        return None, ()
+    return record, record.rows
 
 
 def is_allowed(
     txn: Transaction, name: str, judgements: Iterable[Judgement], row: HolderRow
 ) -> bool:
     """Whether the policies allow a name as a new one, or the row had it last."""
-    is_refused = any(each.is_refused for each in judgements)
+    is_refused = any(judgement.is_refused for judgement in judgements)
     return not is_refused or last_holding(txn, name, row) is not None
 
 

@@ -215,7 +215,9 @@ class Raft:
         # Whether this data directory is or was a member, and whether the applied membership has
         # removed it.
         self.belongs = self._was_removed = False
-        # The term and index of a committed entry as of which, by a member's word, it is removed.
+        # A removed node may never receive the entry that removes it. So a member answers it with
+        # `Removed`: "you are not among the members as of my last committed entry". These are the
+        # term and the index of the latest such entry; see `is_removed`.
         self._removed_at = (-1, 0)
         self._reset_election_deadline()
         if not self.peers:  # there is no leader to wait for
