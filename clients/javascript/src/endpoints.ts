@@ -139,7 +139,8 @@ export class Endpoints {
         return (
           `${one.url} belongs to the cluster "${one.name}" (id ${one.id}), and ${other.url} to ` +
           `"${other.name}" (id ${other.id}); two clusters could grant the same name twice, so ` +
-          "give the endpoints of one cluster, or stop the nodes of the old one"
+          "give the endpoints of one cluster; namestore-cli status shows the nodes and the " +
+          "number of names of each"
         );
       }
       if (this.#replaced.has(one.id)) {

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from namestore import certificates
+from namestore._cluster_files import toml_section
 from namestore.certificates import issue_certificate, make_authority
 from namestore.client.values import status_from
 from namestore.errors import NoLeader
@@ -21,6 +22,7 @@ from namestore.server.config import (
     ClusterConfig,
     NodeConfig,
     TlsConfig,
+    load,
 )
 from namestore.server.engines.interface import MemberInfo, PeerInfo
 from namestore.server.process import WarningLog
@@ -63,6 +65,45 @@ def test_differences_between_file_and_members_cause_warnings(fake: FakeEngine) -
     status = replace(fake.status(), removed=("n3",))
     config = ClusterConfig("c", (node("n1"), node("n3"), replace(node("n5"), replica=True)))
     assert StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(status) == (own,)
+
+
+def test_a_file_that_is_shrunk_to_its_own_node_causes_a_warning_without_a_restart(
+    fake: FakeEngine, tmp_path: Path
+) -> None:
+    """n1 is the last founder: n4 and n5 have replaced n2 and n3."""
+    file = tmp_path / "cluster.toml"
+
+    def write(*node_ids: str, replica: str = "") -> None:
+        text = toml_section("[cluster]", {"name": "c"})
+        for node_id in node_ids:
+            values = {"id": node_id, **node(node_id).addresses, "data_dir": node_id}
+            text += toml_section("[[nodes]]", values | {"replica": node_id == replica})
+        # A new inode, because two writes can get the same time of modification.
+        (tmp_path / "draft").write_text(text)
+        (tmp_path / "draft").replace(file)
+
+    def warnings() -> tuple[str, ...]:
+        return report.warnings(replace(fake.status(), removed=("n2", "n3")))
+
+    fake.members = (member("n1"), member("n4"), member("n5"))
+    write("n1", "n2", "n3")
+    report = StatusReport(load(file), "n1", lambda: 0.0, lambda: 0.0)
+    assert warnings() == ()  # the file is merely out of date
+
+    write("n1")
+    (warning,) = warnings()
+    assert "would found a second cluster" in warning
+    assert "add n4, n5 to [[nodes]]" in warning
+    write("n1", "n4", replica="n4")
+    assert warnings() == (warning,)
+    file.unlink()
+    assert warnings() == (warning,)
+
+    write("n1", replica="n1")  # such a node founds nothing
+    assert warnings() == ()
+    write("n1")
+    fake.members = (member("n1"), replace(member("n4"), voter=False, replica=True))
+    assert warnings() == ()  # it is the only voter
 
 
 def test_a_missing_voter_causes_a_warning_although_it_was_removed(fake: FakeEngine) -> None:
