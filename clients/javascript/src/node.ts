@@ -6,9 +6,14 @@ import type { Fetch } from "./attempt.js";
 import { ConfigError } from "./errors.js";
 import { checkKeys } from "./transport.js";
 
+const ENCODED = "base64:";
+
 /** The contents of PEM files, not their paths. */
 export interface TlsOptions {
-  /** The authority of the nodes' certificates. Default: the authorities that Node.js trusts. */
+  /**
+   * The authority of the nodes' certificates. It can also be `base64:` and the encoded file, like
+   * `NAMESTORE_CA` from `cluster init`. Default: the authorities that Node.js trusts.
+   */
   ca?: string | undefined;
   /** This caller's certificate, if the nodes require one. */
   cert?: string | undefined;
@@ -23,7 +28,8 @@ export interface TlsOptions {
  */
 export function tls(options: TlsOptions): Fetch {
   checkKeys(options, ["ca", "cert", "key"], ConfigError);
-  for (const [field, pem] of Object.entries(options)) {
+  const files = { ...options, ca: decoded(options.ca) };
+  for (const [field, pem] of Object.entries(files)) {
     if (pem !== undefined && !String(pem).includes("-----BEGIN ")) {
       throw new ConfigError(`${field} is not PEM; give the file's content, not its path`, {
         field,
@@ -33,7 +39,7 @@ export function tls(options: TlsOptions): Fetch {
   if (!options.cert !== !options.key) throw new ConfigError("give both cert and key, or neither");
   let agent: Agent;
   try {
-    agent = new Agent({ keepAlive: true, secureContext: createSecureContext(options) });
+    agent = new Agent({ keepAlive: true, secureContext: createSecureContext(files) });
   } catch (cause) {
     throw new ConfigError(`the certificate or its key cannot be used: ${cause}`, { cause });
   }
@@ -47,4 +53,10 @@ export function tls(options: TlsOptions): Fetch {
       });
       sent.on("error", reject).end(body ?? undefined);
     });
+}
+
+/** A PEM file has several lines, so `cluster init` encodes it for a file of variables. */
+function decoded(ca: string | undefined): string | undefined {
+  if (typeof ca !== "string" || !ca.startsWith(ENCODED)) return ca;
+  return Buffer.from(ca.slice(ENCODED.length), "base64").toString();
 }
