@@ -178,12 +178,12 @@ tests:
             exp_annotations:
               summary: 3 names in user have no row in the database eu
               description: >-
-                If a failover or a restore has lost their rows, these users cannot repeat their sign-up. To free the names,
+                If a failover or a restore has lost their sign-up or rename, these users cannot repeat it. To free the names,
                 add --release to your usual command: namestore-cli protect URL TABLE.COLUMN --namespace user --database eu
                 --agent ADDRESSES --release
           - exp_labels: {job: namestore, database: us, namespace: user, protected: "false", severity: ticket}
             exp_annotations:
               summary: 2 names in user have no row in the database us
               description: >-
-                If a failover or a restore has lost their rows, these users cannot repeat their sign-up. To free the names,
+                If a failover or a restore has lost their sign-up or rename, these users cannot repeat it. To free the names,
                 reconcile with fix and release. In Django: manage.py namestore_reconcile --fix --release
