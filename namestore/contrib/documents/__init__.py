@@ -181,7 +181,7 @@ class UniqueNames:
         Any number of sweeps can run at any time, beside the application.
 
         Args:
-            grace: Seconds for which a writer may take its time. One that takes longer has to start
+            grace: Seconds for which a writer may take its time. A slower writer has to start
                 again. Any value is safe. A sign-up has as long as its transaction lasts.
 
         Raises:
@@ -268,6 +268,7 @@ class AsyncUniqueNames:
         return await self._in_thread(reconcile_all, fix=fix, release=release, shared=shared)
 
     async def _in_thread(self, work: Callable[..., T], *arguments: object, **options: bool) -> T:
+        """Runs blocking `work` in a thread. Its calls to the store come back to this event loop."""
         loop, names = asyncio.get_running_loop(), NameStore._wrapping(self._names)
 
         def run(call: Coroutine[Any, Any, Any]) -> Any:
@@ -281,6 +282,7 @@ class AsyncUniqueNames:
 
 
 def _check_kinds(names: object, store: object, *, is_async: bool) -> None:
+    """Refuses a client or a store that is for asyncio if the caller is not, or the reverse."""
     # Not at the top, so that `namestore.contrib.mongodb` can check PyMongo's version first.
     from namestore.contrib.documents._mongodb import MongoStore
 
