@@ -1,12 +1,24 @@
 /**
- * A store with its identity, which begins the ids of its claims. See docs/claims.md.
+ * Reads the documents of one collection, and notices when it is not the collection that it seems.
  *
- * Invariant: `read` returns no document whose stamp comes from another collection.
+ * Say that a dump of the users in eu is loaded for tests, with the same settings. Deleting Alice in
+ * that copy would free her name, although the original still has it. So each collection has an
+ * *identity*: 12 hexadecimal digits that differ in any copy. The registry *binds* the *label* "eu"
+ * to the first identity that uses it.
+ *
+ * The identity also begins the *id* of each claim, as in "cde5ce475515.9f86…". A document's *stamp*
+ * lists the ids of its last change, and so shows in which collection that change was made. A
+ * *fence* is a stamp whose id belongs to no claim. stamps.ts explains how they work.
+ *
+ * After a restore, an operator lets the new collection replace the old one. The new collection is
+ * then the *successor*, and accepts the stamps and claims of any identity.
+ *
+ * Invariant: `read` returns no document whose stamp is damaged, or comes from another collection.
  */
 
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { type NameField, valueAt } from "./fields.js";
-import { hex, keyFrom, keyOf, ownerOf } from "./keys.js";
+import { hex, keyIn, keyOf, ownerOf } from "./keys.js";
 import type { CollectionLabel } from "./label.js";
 import { type Document, type Key, type Origin, STAMP, type Store } from "./store.js";
 
@@ -17,6 +29,7 @@ const STAMP_FORM = new RegExp(`^(${ID}( ${ID})*)?$`);
 /** A document as it was read. */
 export interface Snapshot {
   key: Key;
+  /** The key as text, under which the registry has the names. */
   owner: string;
   stamp: string | null;
   /** The ids in the stamp. */
@@ -43,7 +56,7 @@ export class Collection {
     this.paths = [...new Set(fields.flatMap((field) => field.paths))];
   }
 
-  /** Asks the store which collection it is. */
+  /** Asks the store which collection it is. Throws if that is missing, or cannot be used. */
   async identify(): Promise<Identified> {
     const { text, key } = await this.store.origin();
     const field = key.find((each) => this.fields.some(({ path }) => path === each));
@@ -53,12 +66,12 @@ export class Collection {
     return this.#known;
   }
 
-  /** Returns the last answer of `identify`. */
+  /** Returns the last answer of `identify`, and asks the store only if there is none. */
   async known(): Promise<Identified> {
     return this.#known ?? this.identify();
   }
 
-  /** Call it before a change. It asks the registry only once. */
+  /** Binds the label to this identity, before a change. It asks the registry only once. */
   async bind(): Promise<void> {
     await this.label.announce((await this.known()).identity);
   }
@@ -69,36 +82,42 @@ export class Collection {
   }
 
   /** Returns whether an id is one of this collection. A successor inherits all ids. */
-  owns(id: string, identity: string): boolean {
+  isOwnId(id: string, identity: string): boolean {
     return id.startsWith(`${identity}.`) || this.label.successor === identity;
   }
 
-  /** Asks the store again, and throws `WrongCollection` if one of the ids is not its own. */
-  async confirm(ids: readonly string[], what: string): Promise<void> {
+  /**
+   * Asks the store for its identity again, and throws `WrongCollection` for a foreign id.
+   *
+   * @param subject Begins the message, as in "a claim of the document 1".
+   */
+  async checkIds(ids: readonly string[], subject: string): Promise<void> {
     const { identity } = await this.identify();
-    if (ids.every((id) => this.owns(id, identity))) return;
+    if (ids.every((id) => this.isOwnId(id, identity))) return;
+    // An operator may have made this collection the successor since the last report.
     await this.label.report(identity, { dryRun: true });
-    const foreign = ids.find((id) => !this.owns(id, identity));
-    if (foreign !== undefined) throw wrongCollection(what, foreign, identity);
+    const foreign = ids.find((id) => !this.isOwnId(id, identity));
+    if (foreign !== undefined) throw foreignIdError(subject, foreign, identity);
   }
 
-  async keyOf(given: unknown): Promise<Key> {
-    return keyOf((await this.known()).key, given);
+  async keyIn(given: unknown): Promise<Key> {
+    return keyIn((await this.known()).key, given);
   }
 
-  async keyFrom(owner: string): Promise<Key | undefined> {
-    return keyFrom(owner, (await this.known()).key, this.store);
+  async keyOf(owner: string): Promise<Key | undefined> {
+    return keyOf(owner, (await this.known()).key, this.store);
   }
 
   /**
-   * Reads a document.
+   * Reads a document, or returns null if there is none.
    *
-   * @param failed The snapshot whose stamp was the condition of a write that has just failed.
+   * @param outdated An earlier snapshot, if a write has just found that its stamp is replaced. No
+   *   stamp is written twice, so a read that still shows that stamp is stale, and throws.
    */
-  async read(key: Key, failed?: Snapshot): Promise<Snapshot | null> {
-    const found = await this.store.read(key, await this.#fields());
+  async read(key: Key, outdated?: Snapshot): Promise<Snapshot | null> {
+    const found = await this.store.read(key, await this.#topFields());
     const snapshot = found && (await this.snapshot(found));
-    if (snapshot && snapshot.stamp === failed?.stamp) {
+    if (snapshot && snapshot.stamp === outdated?.stamp) {
       throw new InconsistentStore(
         `the store refused a write to the document ${snapshot.owner} because its stamp had ` +
           "changed, but still returns the old stamp; read from the primary, without a cache, and " +
@@ -110,7 +129,7 @@ export class Collection {
 
   /** Yields what `snapshot` needs of all documents. */
   async *scan(): AsyncGenerator<Document> {
-    yield* this.store.scan(await this.#fields());
+    yield* this.store.scan(await this.#topFields());
   }
 
   valuesOf(document: Document): Document {
@@ -121,16 +140,18 @@ export class Collection {
   async describe(document: Document): Promise<string> {
     const { key: fields } = await this.known();
     try {
-      return ownerOf(keyOf(fields, document));
+      return ownerOf(keyIn(fields, document));
     } catch {
       const plain = (_: string, each: unknown) => (typeof each === "bigint" ? `${each}` : each);
       return fields.map((field) => JSON.stringify(document[field], plain)).join("/");
     }
   }
 
+  /** Returns the snapshot of a document. Throws for a bad key, or a bad or foreign stamp. */
   async snapshot(document: Document): Promise<Snapshot> {
     const { identity, key: fields } = await this.known();
-    const key = keyOf(fields, document); // as it is stored, because a collation may ignore case
+    // The stored key, not the caller's: a collation may find "Ann" for "ann", another owner.
+    const key = keyIn(fields, document);
     const owner = ownerOf(key);
     const stamp = (document[STAMP] ?? null) as string | null;
     if (stamp !== null && (typeof stamp !== "string" || !STAMP_FORM.test(stamp))) {
@@ -140,19 +161,27 @@ export class Collection {
       );
     }
     const ids = stamp ? stamp.split(" ") : [];
-    if (!ids.every((id) => this.owns(id, identity))) {
-      await this.confirm(ids, `the stamp of the document ${owner}`);
+    if (!ids.every((id) => this.isOwnId(id, identity))) {
+      await this.checkIds(ids, `the stamp of the document ${owner}`);
     }
     return { key, owner, stamp, ids, values: this.valuesOf(document) };
   }
 
-  /** Replaces the stamp if it is unchanged, so that no earlier writer can write. */
+  /**
+   * Replaces the stamp with a new id, so that no writer that has read it can still write.
+   *
+   * The caller must have settled the stamp's ids. Returns false if the stamp has changed.
+   */
   async fence({ key, stamp }: Snapshot): Promise<boolean> {
     return this.store.update(key, stamp, { [STAMP]: await this.newId() });
   }
 
-  /** Whole fields of the top level, so that a list on a path is seen. */
-  async #fields(): Promise<string[]> {
+  /**
+   * Returns the fields to read for a snapshot: "local" as a whole, rather than "local.email".
+   *
+   * That shows whether "local" is a list, in which no name can be.
+   */
+  async #topFields(): Promise<string[]> {
     const tops = this.paths.map((path) => path.replace(/\..*/, ""));
     return [...new Set([...(await this.known()).key, ...tops, STAMP])];
   }
@@ -162,10 +191,10 @@ function randomDigits(): string {
   return hex(crypto.getRandomValues(new Uint8Array(16)));
 }
 
-export function wrongCollection(what: string, id: string, identity: string): WrongCollection {
+export function foreignIdError(subject: string, id: string, identity: string): WrongCollection {
   const other = id.split(".")[0];
   return new WrongCollection(
-    `${what} comes from the collection with the identity ${other}, but this one has ${identity}; ` +
+    `${subject} comes from the collection with the identity ${other}, but this one has ${identity}; ` +
       "check the connection, the key and the label, and give a copy its own registry",
   );
 }

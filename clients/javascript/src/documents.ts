@@ -1,4 +1,10 @@
-/** `UniqueNames`: checks what an application asks for, and hands it to the protocol. */
+/**
+ * `UniqueNames`: checks what an application asks for, and hands it to the protocol in stamps.ts.
+ *
+ * A *path* is the dotted name of a field, such as "local.email". A *scope* is another field, such
+ * as the tenant, within whose value a name is unique. A *title* is the field from which a slug is
+ * generated. The *owner* of a document's names is the document's key, as text.
+ */
 
 import type { Client, NameOptions } from "./client.js";
 import { Collection, type Snapshot } from "./collection.js";
@@ -78,7 +84,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       new CollectionLabel(client, database, this.fields),
     );
     this.#stamps = new Stamps(client, this.#collection, database);
-    const watched = watchedBy.get(client);
+    const watched = watchedBy.get(client); // only a `TestRegistry` has an entry
     if (!watched) return;
     watched.set(database, this.#collection);
     store.useForTests();
@@ -100,37 +106,31 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     options: NameOptions & { write?: Store["insert"] } = {},
   ): Promise<Given & Record<Field, string | null> & Document> {
     checkOptions(options, "write");
-    let rest = checkedObject(document, "the document");
-    const values = this.#collection.valuesOf(rest);
-    const hidden = Object.keys(rest).find(
-      (field) => field.startsWith("namestore_") || (field.includes(".") && field in values),
-    );
-    if (hidden) {
-      const remedy = hidden.includes(".") ? "nest it, as in { a: { b } }" : "leave it out";
-      throw new InvalidRequest(`the document has a field "${hidden}"; ${remedy}`, {
-        field: hidden,
-      });
-    }
-    const wanted: Document = {};
+    let nameless = checkedObject(document, "the document");
+    const values = this.#collection.valuesOf(nameless);
+    checkFieldNames(nameless, values);
+    // Only what the registry grants is written, which for a slug may differ from the request.
+    const requested: Document = {};
     for (const field of this.fields) {
       field.check(values);
-      wanted[field.path] = values[field.path] || (field.isSlug ? "" : null);
-      rest = withValue(rest, field.path, undefined);
+      requested[field.path] = values[field.path] || (field.isSlug ? "" : null); // "": generate it
+      nameless = withValue(nameless, field.path, undefined);
     }
 
-    const plan = (now: Snapshot) => this.#plan(now, wanted);
+    const plan = (now: Snapshot) => this.#plan(now, requested);
     const { store } = this.#collection;
     const { transactions } = store;
     const { write = store.insert.bind(store), ...flags } = options;
-    // An insert would create a collection that was dropped or renamed.
+    // If the collection was dropped or renamed, an insert would create it. `identify` throws then.
     const { text } = await this.#collection.known();
     if (!(await transactions.hasOrigin(text))) await this.#collection.identify();
     if (!this.#hasCheckedStore) await this.#checkStore();
     await translated(this.#collection.bind());
-    let stored = transactions.withKey(rest);
-    const names = await translated(this.#stamps.signUp(stored, plan, { ...flags, write }));
-    for (const field of this.fields)
-      stored = withValue(stored, field.path, field.localPartIn(names));
+    let stored = transactions.withKey(nameless);
+    const granted = await translated(this.#stamps.signUp(stored, plan, { ...flags, write }));
+    for (const field of this.fields) {
+      stored = withValue(stored, field.path, field.localPartIn(granted));
+    }
     return stored as Given & Record<Field, string | null>;
   }
 
@@ -152,9 +152,9 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     options: NameOptions & { write?: Store["update"] } = {},
   ): Promise<Record<Field, string | null>> {
     checkOptions(options, "write");
-    const given = this.#checked(names);
+    const given = this.#checkedValues(names);
     const plan = (now: Snapshot) => this.#plan(now, given);
-    const change = this.#stamps.change(await this.#collection.keyOf(key), plan, options);
+    const change = this.#stamps.change(await this.#collection.keyIn(key), plan, options);
     const values = await translated(change);
     const entries = this.fields.map((field) => [field.path, field.localPartIn(values)]);
     return Object.fromEntries(entries);
@@ -173,8 +173,8 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     checkOptions(options, "write");
     const none = Object.fromEntries(this.fields.map(({ path }) => [path, null]));
     const plan = (now: Snapshot) => this.#plan(now, none);
-    const found = await this.#collection.keyOf(key);
-    await translated(this.#stamps.change(found, plan, { ...options, deletes: true }));
+    const checkedKey = await this.#collection.keyIn(key);
+    await translated(this.#stamps.change(checkedKey, plan, { ...options, deletes: true }));
   }
 
   /**
@@ -184,26 +184,31 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    * @param name One name, and its scope if it has one, such as `{ email: "Ann@example.org" }`.
    */
   async find(name: Values<Field, Other>): Promise<Document | null> {
-    const given = this.#checked(name);
+    const given = this.#checkedValues(name);
     const [field, second] = this.fields.filter(({ path }) => path in given);
     if (!field || second || (field.scope && !(field.scope in given))) {
       throw new InvalidRequest("give one name, and its scope if it has one");
     }
     field.check(given);
-    const [wanted, collection, stamps] = [field.nameIn(given), this.#collection, this.#stamps];
-    const record = wanted === null ? undefined : await translated(stamps.lookUp(wanted));
+    const collection = this.#collection;
+    const requested = field.nameIn(given);
+    if (requested === null) return null;
+    const record = await translated(this.#stamps.lookUp(requested));
     if (!record) return null;
-    let first: Document | null = null;
+    let withOtherSpelling: Document | null = null;
     for (const { owner } of rowsOf(record)) {
-      const key = await collection.keyFrom(owner);
+      const key = await collection.keyOf(owner);
       const document = key && (await collection.store.read(key));
       if (!document) continue;
-      // The document decides: the record may be pending, or belong to the same key elsewhere.
-      const held = field.nameIn(collection.valuesOf(document));
-      if (held === wanted) return document;
-      if (!first && (await translated(stamps.spells(record, held)))) first = document;
+      // Check that the document really has the name. The record may be that of a rename which is
+      // not written yet, or of a document with the same key in another collection.
+      const stored = field.nameIn(collection.valuesOf(document));
+      if (stored === requested) return document;
+      if (!withOtherSpelling && (await translated(this.#stamps.isSpellingOf(record, stored)))) {
+        withOtherSpelling = document;
+      }
     }
-    return first;
+    return withOtherSpelling;
   }
 
   /**
@@ -220,7 +225,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     await this.#checkStore();
     const guarded = this.fields.map(({ path, scope }) => ({
       path,
-      scope: scope && !key.includes(scope) ? scope : undefined,
+      scope: scope && !key.includes(scope) ? scope : undefined, // a key never changes anyway
     }));
     await this.#collection.store.protect(guarded);
   }
@@ -276,26 +281,26 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     this.#hasCheckedStore = true;
   }
 
-  #plan({ key, values }: Snapshot, given: Document): Plan {
-    const after = { ...values, ...given };
-    const differs = (path: string) =>
-      (textOf(after[path]) ?? after[path] ?? null) !==
-      (textOf(values[path]) ?? values[path] ?? null);
-    const others = Object.keys(given).filter(
-      (path) => differs(path) && !this.fields.some((each) => each.path === path),
-    );
-    const field = others.find((path) => path in key);
-    if (field) throw new InvalidRequest(`${field} is in the key, so it cannot change`, { field });
+  /** Returns the changes of names that `given` asks for, and the new scopes and titles. */
+  #plan(document: Snapshot, given: Document): Plan {
+    const before = document.values;
+    const after = { ...before, ...given };
+    const scopesAndTitles = this.#changedScopesAndTitles(document, given);
     // In the order of `fields`, so that one of two sign-ups with the same names gets all of them.
     const changes = this.fields.flatMap((field): FieldChange[] => {
       const { path, scope, isSlug } = field;
-      if (!(path in given) && !(scope && others.includes(scope))) return [];
+      // A new scope changes the name, too: page:acme/prices becomes page:zenith/prices.
+      const hasNewScope = scope && Object.hasOwn(scopesAndTitles, scope);
+      if (!(path in given) && !hasNewScope) return [];
       field.check(after);
+      // This refuses an invalid scope, even while the field is empty.
       if (scope && scope in given) field.prefixIn(after);
-      const old = field.nameIn(values);
+      const old = field.nameIn(before);
       const generates = isSlug && given[path] === "";
-      const isSame = field.nameIn(after) === old && (old !== null || !values[path]);
-      if (isSame && !generates) return [];
+      // An old document can have a value that is no name, such as a list. Setting the field to
+      // null must remove that value, although there is no name before or after.
+      const hasOtherValue = old === null && before[path];
+      if (!generates && field.nameIn(after) === old && !hasOtherValue) return [];
       const localPart = field.localPartIn(after);
       if (localPart === null && !generates) return [{ field, old, candidates: [] }];
       const title = () => field.titleIn(after);
@@ -304,11 +309,24 @@ export class UniqueNames<Field extends string, Other extends string = never> {
         : [localPart];
       return [{ field, old, candidates: localParts.map((each) => field.prefixIn(after) + each) }];
     });
-    return { changes, others: Object.fromEntries(others.map((path) => [path, given[path]])) };
+    return { changes, scopesAndTitles };
   }
 
-  /** Returns the values that are not undefined. */
-  #checked(given: unknown): Document {
+  /** Returns the values in `given` that are not names, and differ from the document's. */
+  #changedScopesAndTitles({ key, values }: Snapshot, given: Document): Document {
+    // Two objects for one ObjectId are not ===, but have the same text.
+    const comparable = (value: unknown) => textOf(value) ?? value ?? null;
+    const isName = (path: string) => this.fields.some((each) => each.path === path);
+    const changed = Object.keys(given).filter(
+      (path) => !isName(path) && comparable(given[path]) !== comparable(values[path]),
+    );
+    const field = changed.find((path) => path in key);
+    if (field) throw new InvalidRequest(`${field} is in the key, so it cannot change`, { field });
+    return Object.fromEntries(changed.map((path) => [path, given[path]]));
+  }
+
+  /** Refuses a field that is no name, scope or title. Returns the values that are not undefined. */
+  #checkedValues(given: unknown): Document {
     const { paths } = this.#collection;
     const entries = Object.entries(checkedObject(given, "names"));
     const [field] = entries.find(([path]) => !paths.includes(path)) ?? [];
@@ -328,13 +346,28 @@ function checkOptions(options: NameOptions, ...more: string[]): void {
   if (field) throw new InvalidRequest(`${field} must be true or false`, { field });
 }
 
+/** Refuses a field of a new document that belongs to namestore, or that only looks like a path. */
+function checkFieldNames(document: Document, valuesByPath: Document): void {
+  for (const field of Object.keys(document)) {
+    // MongoDB would store { "local.email": ... } as one field with a dot, and not as a name.
+    const isUnnestedPath = field.includes(".") && field in valuesByPath;
+    if (!field.startsWith("namestore_") && !isUnnestedPath) continue;
+    const remedy = field.includes(".") ? "nest it, as in { a: { b } }" : "leave it out";
+    throw new InvalidRequest(`the document has a field "${field}"; ${remedy}`, { field });
+  }
+}
+
 /** Refuses objects whose fields are not their own properties: their names would be ignored. */
 function checkedObject(value: unknown, what: string): Document {
   if (isPlain(value)) return value;
   throw new InvalidRequest(`${what} must be a plain object; with Mongoose, use namestore/mongoose`);
 }
 
-/** A claim with an unknown outcome never reaches the document, so its outcome does not matter. */
+/**
+ * Turns an outage of the registry into `RegistryUnavailable`, which says that nothing has changed.
+ *
+ * That also holds after `OutcomeUnknown`: the claim may exist, but is never written, and rolls back.
+ */
 async function translated<Result>(work: Promise<Result>): Promise<Result> {
   try {
     return await work;

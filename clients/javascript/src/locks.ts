@@ -1,6 +1,11 @@
 /**
  * Locks the ids of a sign-up's claims in MongoDB. See "Sign-ups" in docs/claims.md.
  *
+ * A sweep that finds a claim but no document must know whether the sign-up can still commit. So the
+ * sign-up's transaction first inserts each id into `namestore_locks`, and deletes it again. That
+ * leaves nothing to clean up, yet any other transaction that inserts the id meanwhile gets a write
+ * conflict. The sweep tries just that, in `hasEnded`.
+ *
  * Invariant: a transaction is never repeated, because a sweep may have rolled its claims back.
  */
 
@@ -18,13 +23,15 @@ export const WRITE = {
 const LOCKS = "namestore_locks";
 const NAMESPACE_EXISTS = 48;
 const WRITE_CONFLICT = 112;
-const TRIALS = 3;
+const ATTEMPTS = 3;
 
 /** Returns locks that last until their transaction ends. Their collection stays empty. */
 export function locksIn(db: () => Db): Locks {
   let exists = false;
 
+  /** Begins a transaction that locks these ids until it ends. */
   async function lock(ids: readonly string[]): Promise<Lock> {
+    // In advance, because a transaction that writes to two shards cannot create a collection.
     if (!exists) await createCollection(db(), LOCKS);
     exists = true;
     const locks = db().collection<{ _id: string }>(LOCKS);
@@ -53,13 +60,16 @@ export function locksIn(db: () => Db): Locks {
     };
   }
 
-  async function hasEnded(id: string, trial = 1): Promise<boolean> {
+  /** Returns false while a running sign-up has locked an id. It tries to lock the id itself. */
+  async function hasEnded(id: string, attempt = 1): Promise<boolean> {
     try {
+      // A former primary knows no locks of the new one, and so grants any lock. But it cannot
+      // commit with a majority, so this throws instead of returning true.
       await (await lock([id])).commit();
       return true;
     } catch (error) {
       if (Object(error).code === WRITE_CONFLICT) return false;
-      if (isTransient(error) && trial < TRIALS) return hasEnded(id, trial + 1);
+      if (isTransient(error) && attempt < ATTEMPTS) return hasEnded(id, attempt + 1);
       throw error;
     }
   }

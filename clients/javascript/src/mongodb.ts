@@ -1,4 +1,15 @@
-/** The store for MongoDB. It needs the package `mongodb`, which has `collection.db` since 6.20. */
+/**
+ * The store for MongoDB. It needs the package `mongodb`, which has `collection.db` since 6.20.
+ *
+ * It has the operations from which stamps.ts builds the protocol; store.ts describes each one.
+ *
+ * - A `stamp` is the field with the claim ids of a document's last change. An update or a deletion
+ *   works only if the stamp is still the one that the caller has read.
+ * - A `lock` is the open transaction of a sign-up; see locks.ts.
+ * - Each write of a name also writes a *copy* of it, the `_id` and a *seal* into the field `COPY`.
+ *   The rules in validator.ts demand these, and so refuse all other writers.
+ * - The *origin* is a text that tells the collection from any other, and from a restored dump.
+ */
 
 import type { ClientSession, Collection, Document, ObjectId, UUID } from "mongodb";
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
@@ -66,15 +77,15 @@ export function mongodb<Schema extends Document>(
     const message = 'key must list fields that are not nested, with _id, such as ["region", "_id"]';
     throw new ConfigError(message, { field: "key" });
   }
-  const where = (key: Key, stamp: string | null) => ({ ...key, [STAMP]: stamp });
-  const state = () =>
+  const withStamp = (key: Key, stamp: string | null) => ({ ...key, [STAMP]: stamp });
+  const positions = () =>
     collection.db.collection<{ _id: string; value: string | null }>("namestore_state");
   let isForTests = false;
   let lastOrigin = "";
   let storedLocks = locksIn(() => collection.db);
   const locks = () => (isForTests ? LOCKS_IN_MEMORY : storedLocks);
-  let bson: Bson | undefined;
-  const known = () => {
+  let bson: Bson | undefined; // from the first answer to `origin`
+  const knownBson = () => {
     if (bson) return bson;
     throw new ConfigError("call origin() of the store first");
   };
@@ -82,14 +93,14 @@ export function mongodb<Schema extends Document>(
   const updateOf: MongoStore["updateOf"] = (key, stamp, values, lock) => {
     const update = { $set: {} as Document, $unset: {} as Document };
     for (const [path, value] of Object.entries(values)) {
-      const operator = value === null ? update.$unset : update.$set;
+      const operator = value === null ? update.$unset : update.$set; // $unset ignores its ""
       operator[path] = value ?? "";
       operator[`${COPY}.${path}`] = copyOf(value) ?? "";
       update.$set[`${COPY}._id`] = copyOf(key._id);
-      update.$set[`${COPY}.${SEAL}`] = known().seal;
+      update.$set[`${COPY}.${SEAL}`] = knownBson().seal;
     }
     const session = lock?.session as ClientSession | undefined;
-    return { filter: where(key, stamp), update, options: session ? { session } : WRITE };
+    return { filter: withStamp(key, stamp), update, options: session ? { session } : WRITE };
   };
 
   const store: MongoStore = {
@@ -112,6 +123,7 @@ export function mongodb<Schema extends Document>(
       if (isSharded) await checkShardKey(collection, keyFields);
       if (isForTests) await createCollection(collection.db, collection.collectionName);
       const { uuid } = await describe(collection);
+      // Any ObjectId would do, and `hello` always has this one.
       bson = bsonOf(hello.topologyVersion.processId, uuid);
       const digits = uuid.toHexString(false);
       const text = `mongodb/${hello.setName ?? ""}/${digits}/${keyFields.join()}`;
@@ -123,29 +135,34 @@ export function mongodb<Schema extends Document>(
 
     async read(key, fields) {
       const how = isForTests ? PRIMARY : READ;
-      const found = collection.find(key, { ...how, projection: only(fields ?? []), limit: 2 });
+      const found = collection.find(key, {
+        ...how,
+        projection: projectionOf(fields ?? []),
+        limit: 2,
+      });
       return soleMatch(key, await found.toArray());
     },
 
     async insert(document, guarded = {}, lock) {
       if (!bson) await store.origin();
+      // The new document needs the same copies as an update of these values would write.
       const { update, options } = updateOf(
         document,
         null,
         { ...guarded, [STAMP]: document[STAMP] ?? null },
         lock,
       );
-      const complete = Object.entries(update.$set).reduce(
-        (all, each) => withValue(all, ...each),
-        document,
-      );
+      let complete = document;
+      for (const [path, value] of Object.entries(update.$set)) {
+        complete = withValue(complete, path, value);
+      }
       try {
         await collection.insertOne(complete, options);
         return document;
       } catch (error) {
         const { code, keyPattern } = Object(error);
         if (code === DUPLICATE_KEY && keyPattern?._id) return null;
-        throw error;
+        throw error; // perhaps for another unique index of the application
       }
     },
 
@@ -156,16 +173,16 @@ export function mongodb<Schema extends Document>(
     },
 
     delete: async (key, stamp) =>
-      (await collection.deleteOne(where(key, stamp), WRITE)).deletedCount > 0,
+      (await collection.deleteOne(withStamp(key, stamp), WRITE)).deletedCount > 0,
 
-    scan: (fields) => collection.find({}, { ...SCAN, projection: only(fields) }),
+    scan: (fields) => collection.find({}, { ...SCAN, projection: projectionOf(fields) }),
 
     transactions: {
       async hasOrigin(text) {
         const found = await listed(collection);
         return found !== undefined && text.includes(found.uuid.toHexString(false));
       },
-      withKey: (document) => ({ ...document, _id: document._id ?? new (known().ObjectId)() }),
+      withKey: (document) => ({ ...document, _id: document._id ?? new (knownBson().ObjectId)() }),
       lock: (ids) => locks().lock(ids),
       hasEnded: (id) => locks().hasEnded(id),
       isTransient,
@@ -191,23 +208,23 @@ export function mongodb<Schema extends Document>(
 
     async protect(fields) {
       const { options: present } = await describe(collection);
-      await setRules(collection, fields, { present, seal: known().seal, write: WRITE });
+      await setRules(collection, fields, { present, seal: knownBson().seal, write: WRITE });
     },
 
     positions: {
-      get: async (_id) => (await state().findOne({ _id }, PRIMARY))?.value ?? null,
+      get: async (_id) => (await positions().findOne({ _id }, PRIMARY))?.value ?? null,
 
       async move(_id, before, value) {
         const options = { ...WRITE, upsert: before === null };
         try {
-          await state().updateOne({ _id, value: before }, { $set: { value } }, options);
+          await positions().updateOne({ _id, value: before }, { $set: { value } }, options);
         } catch (error) {
           if (Object(error).code !== DUPLICATE_KEY) throw error; // another sweep was faster
         }
       },
     },
 
-    decode: (type, text) => new (known()[type === "oid" ? "ObjectId" : "UUID"])(text),
+    decode: (type, text) => new (knownBson()[type === "oid" ? "ObjectId" : "UUID"])(text),
   };
   return store;
 }
@@ -219,7 +236,9 @@ interface Bson {
 }
 
 /**
- * Takes the classes from values that the collection's driver has returned. An import could find
+ * Returns the driver's classes for keys, and the seal: an empty value of BSON's type symbol.
+ *
+ * It takes the classes from values that the collection's driver has returned. An import could find
  * another version of the driver, whose values this one refuses.
  */
 function bsonOf(id: ObjectId, uuid: UUID): Bson {
@@ -237,8 +256,10 @@ async function describe(collection: Collection) {
   );
 }
 
+/** Like `describe`, but returns undefined if there is no such collection. */
 async function listed({ db, collectionName: name }: Collection) {
-  const exact = { promoteValues: false, bsonRegExp: true }; // `protect` writes the validator back
+  // `protect` writes the validator back, so its numbers and patterns must keep their BSON types.
+  const exact = { promoteValues: false, bsonRegExp: true };
   const listing = await db.command(
     { listCollections: 1, filter: { name } },
     { ...PRIMARY, ...exact },
@@ -248,7 +269,7 @@ async function listed({ db, collectionName: name }: Collection) {
   return { uuid: found.info.uuid as UUID, options: found.options as Document };
 }
 
-/** Without the shard key, two shards can have a document for one key. */
+/** Refuses a key without the shard key: two shards could each have a document for it. */
 async function checkShardKey({ db, namespace }: Collection, fields: readonly string[]) {
   const sharded = db.client.db("config").collection<{ _id: string; key: Document }>("collections");
   // Most applications may not read the configuration.
@@ -261,6 +282,6 @@ async function checkShardKey({ db, namespace }: Collection, fields: readonly str
   });
 }
 
-function only(fields: readonly string[]): Document {
+function projectionOf(fields: readonly string[]): Document {
   return Object.fromEntries(fields.map((field) => [field, 1]));
 }

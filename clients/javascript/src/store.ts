@@ -1,6 +1,9 @@
 /**
  * What the protocol calls in MongoDB. `mongodb.ts` is the only implementation. The types are here
  * so that an application without the driver can import the package.
+ *
+ * A document's *stamp* is the field with the claim ids of its last change, and the *owner* of its
+ * names is its key as text. stamps.ts explains the protocol.
  */
 
 /** The field of a document that has its stamp. */
@@ -41,7 +44,10 @@ export interface Transactions {
   /** Returns the document with the fields of the key that the store generates. */
   withKey(document: Document): Document;
   lock(ids: readonly string[]): Promise<Lock>;
-  /** Returns true only if no transaction has locked the id. A later read shows what it wrote. */
+  /**
+   * Returns false while a running sign-up has locked the id. After true, the outcome of that sign-up
+   * is final: a later read finds its document, or it will never commit.
+   */
   hasEnded(id: string): Promise<boolean>;
   /** Returns whether an error has aborted its transaction, and a new one may succeed. */
   isTransient(error: unknown): boolean;
@@ -78,7 +84,7 @@ export interface Store {
   useForTests(): void;
   /** Makes the store refuse other writers of these fields. Null undoes that for all fields. */
   protect(fields: readonly Guarded[] | null): Promise<void>;
-  /** Where sweeps store a text that a restore takes back, too. */
+  /** How far sweeps have read the registry's changes. A restore rewinds it with the documents. */
   positions: {
     get(key: string): Promise<string | null>;
     /** Does nothing if the stored text differs from `before`. */

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { Binary, Decimal128, Double, Long, ObjectId, UUID } from "mongodb";
 import { Collection } from "../dist/collection.js";
-import { keyFrom, ownerOf } from "../dist/keys.js";
+import { keyOf, ownerOf } from "../dist/keys.js";
 import { slugCandidates } from "../dist/slugs.js";
 import { copyOf } from "../dist/validator.js";
 
@@ -23,11 +23,10 @@ test("a key has the documented owner, and the owner leads back to it", () => {
   for (const { key, owner } of examples.owners) {
     const values = key.flatMap(Object.entries).map(([type, text]) => TYPES[type](text));
     assert.equal(ownerOf({ ...values }), owner);
-    assert.equal(ownerOf(keyFrom(owner, Object.keys(values), store)), owner);
+    assert.equal(ownerOf(keyOf(owner, Object.keys(values), store)), owner);
   }
   for (const owner of examples.not_owners) {
-    for (const fields of [["a"], ["a", "b"]])
-      assert.equal(keyFrom(owner, fields, store), undefined);
+    for (const fields of [["a"], ["a", "b"]]) assert.equal(keyOf(owner, fields, store), undefined);
   }
 });
 

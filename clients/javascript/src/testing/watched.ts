@@ -19,7 +19,7 @@ export async function forgetIfGone(
     const [record, collection] = [state.record(name), watched.get(database)];
     const field = collection?.fields.find((each) => name.startsWith(`${each.namespace}:`));
     if (!record || record.pending || !collection || !field) continue;
-    const key = await collection.keyFrom(owner);
+    const key = await collection.keyOf(owner);
     // An earlier test may have closed the connection of another collection. Its names then stay.
     const document = key && (await collection.store.read(key).catch(() => undefined));
     if (document === undefined) continue;
