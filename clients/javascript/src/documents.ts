@@ -366,7 +366,7 @@ function checkedObject(value: unknown, what: string): Document {
 /**
  * Turns an outage of the registry into `RegistryUnavailable`, which says that nothing has changed.
  *
- * That also holds after `OutcomeUnknown`: the claim may exist, but is never written, and rolls back.
+ * That also holds after `OutcomeUnknown`: the claim may exist, but it is never written.
  */
 async function translated<Result>(work: Promise<Result>): Promise<Result> {
   try {

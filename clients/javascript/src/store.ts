@@ -45,8 +45,8 @@ export interface Transactions {
   withKey(document: Document): Document;
   lock(ids: readonly string[]): Promise<Lock>;
   /**
-   * Returns false while a running sign-up has locked the id. After true, the outcome of that sign-up
-   * is final: a later read finds its document, or it will never commit.
+   * Returns false while a running sign-up has locked the id. After true, the outcome of that
+   * sign-up is final: a later read finds its document, or it will never commit.
    */
   hasEnded(id: string): Promise<boolean>;
   /** Returns whether an error has aborted its transaction, and a new one may succeed. */

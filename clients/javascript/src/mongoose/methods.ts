@@ -1,4 +1,15 @@
-/** Replaces the writes of Mongoose's collection: each one is safe for names, or refuses. */
+/**
+ * Replaces the writing methods of Mongoose's collection, so that none bypasses the registry.
+ *
+ * | call                                    | what happens                                     |
+ * |-----------------------------------------|--------------------------------------------------|
+ * | an update that changes no name or scope | the original method makes it                     |
+ * | any other update, an insert, a deletion | the `Writer` makes it, one document at a time    |
+ * | an upsert                               | an update and, if nothing matches, an insert     |
+ * | `replaceOne`; a name in `updateMany`    | refused                                          |
+ *
+ * Each method returns what the driver would have returned.
+ */
 
 import type { Document } from "mongodb";
 import { DocumentBusy, InvalidRequest } from "../errors.js";
@@ -19,97 +30,157 @@ const NOT_UPDATED = {
   upsertedId: null,
 };
 
-export function intercept(collection: object, writer: () => Writer): void {
-  const methods = collection as Record<string, Method>;
-  // Until it is connected, Mongoose queues a call, and then repeats it here, perhaps with more
-  // arguments. So those pass through, and each change of a call can be made twice.
-  const replace = (name: string, method: (plain: Method, ...given: never[]) => unknown) => {
-    const plain = (methods[name] as Method).bind(collection);
-    methods[name] = (...given) => method(plain, ...(given as never[]));
-  };
-  /** Returns the names in an update. */
-  const namesOf = (method: string, update: Update) => {
-    const given = namesIn(update, writer().names.fields, writer().key);
-    if (given && method === "updateMany") {
-      refuse(method, `change ${Object.keys(given)[0]}`, "use save or updateOne for each document");
-    }
-    return given;
-  };
+type Methods = Record<string, Method>;
 
-  replace("insertOne", (_, document: Document, options: Document = {}) =>
+/** Replaces the methods of a collection. `writer` returns its `Writer`, which can change. */
+export function intercept(collection: object, writer: () => Writer): void {
+  const methods = collection as Methods;
+  interceptInserts(methods, writer);
+  for (const name of ["updateOne", "updateMany", "findOneAndUpdate"] as const) {
+    interceptUpdate(methods, name, writer);
+  }
+  for (const name of ["deleteOne", "deleteMany", "findOneAndDelete"] as const) {
+    interceptDeletion(methods, name, writer);
+  }
+  for (const name of ["replaceOne", "findOneAndReplace"]) {
+    replace(methods, name, async () =>
+      refuse(name, "replace a document", "use overwrite and save"),
+    );
+  }
+  interceptBulkWrite(methods, writer);
+}
+
+/**
+ * Replaces one method. The replacement gets the original method before the caller's arguments.
+ *
+ * Until Mongoose is connected, the original method only queues a call. Mongoose later repeats that
+ * call through the replacement, perhaps with more arguments. So a replacement must pass further
+ * arguments on, and must accept a call that it has already changed.
+ */
+function replace(
+  methods: Methods,
+  name: string,
+  replacement: (original: Method, ...given: never[]) => unknown,
+): void {
+  const original = (methods[name] as Method).bind(methods);
+  methods[name] = (...given) => replacement(original, ...(given as never[]));
+}
+
+function interceptInserts(methods: Methods, writer: () => Writer): void {
+  replace(methods, "insertOne", (_, document: Document, options: Document = {}) =>
     writer().insert(document, options),
   );
-  replace("insertMany", async (_, documents: Document[], options: Document = {}) => {
+  replace(methods, "insertMany", async (_, documents: Document[], options: Document = {}) => {
     const writes = documents.map((op) => ({ op, run: () => writer().insert(op, options) }));
     const { insertedCount, insertedIds } = await inTurn(writes, options, writer().mongoose);
     return { acknowledged: true, insertedCount, insertedIds };
   });
+}
 
-  for (const name of ["updateOne", "updateMany", "findOneAndUpdate"] as const) {
-    const one = name === "updateMany" ? "updateOne" : name;
-    const write: Send = (driver, { filter, update, options }) =>
-      driver[one](filter, update, options);
-    const send: Send = async (driver, call) =>
-      ifMatched(name, call.options, await write(driver, call));
-    replace(
-      name,
-      async (plain, filter: Document, update: Document, options: Document = {}, ...rest) => {
-        const given = namesOf(name, update);
-        if (options.explain || !(given || options.upsert))
-          return plain(filter, update, options, ...rest);
-        const only: Document = { ...options, upsert: false };
-        // Without an acknowledgement, an upsert would not learn that its document exists.
-        if ((options.writeConcern?.w ?? options.w) === 0) only.writeConcern = { w: 1 };
-        const existing = async () =>
-          given
-            ? writer().update(filter, update, only, given, send)
-            : ifMatched(name, only, await plain(filter, update, only));
-        const result = await existing();
-        if (result) return result;
-        if (!options.upsert) return name === "updateOne" ? { ...NOT_UPDATED } : notFound(options);
-        return insertOrUpdate(() => writer().upsert(filter, update, options, write), existing);
-      },
-    );
-  }
+/**
+ * Replaces an updating method. An upsert is split in two, because a new document needs a sign-up
+ * even if the update has no name: first an update without `upsert`, and then perhaps an insert.
+ */
+function interceptUpdate(
+  methods: Methods,
+  name: "updateOne" | "updateMany" | "findOneAndUpdate",
+  writer: () => Writer,
+): void {
+  const forOneDocument = name === "updateMany" ? "updateOne" : name;
+  const sendUpsert: Send = (driver, { filter, update, options }) =>
+    driver[forOneDocument](filter, update, options);
+  const sendUpdate: Send = async (driver, call) =>
+    ifMatched(name, call.options, await sendUpsert(driver, call));
+  replace(
+    methods,
+    name,
+    async (original, filter: Document, update: Document, options: Document = {}, ...rest) => {
+      const names = checkedNamesIn(name, update, writer());
+      if (options.explain || !(names || options.upsert)) {
+        return original(filter, update, options, ...rest);
+      }
+      const withoutUpsert: Document = { ...options, upsert: false };
+      // Without an acknowledgement, an upsert would not learn that its document exists.
+      if ((options.writeConcern?.w ?? options.w) === 0) withoutUpsert.writeConcern = { w: 1 };
+      const updateExisting = async () =>
+        names
+          ? writer().update(filter, update, withoutUpsert, names, sendUpdate)
+          : ifMatched(name, withoutUpsert, await original(filter, update, withoutUpsert));
+      const result = await updateExisting();
+      if (result) return result;
+      if (!options.upsert) return name === "updateOne" ? { ...NOT_UPDATED } : notFound(options);
+      const insertNew = () => writer().upsert(filter, update, options, sendUpsert);
+      return insertOrUpdate(insertNew, updateExisting);
+    },
+  );
+}
 
-  for (const name of ["deleteOne", "deleteMany", "findOneAndDelete"] as const) {
-    const one = name === "deleteMany" ? "deleteOne" : name;
-    const send: Send = async (driver, { filter, options }) =>
-      ifMatched(one, options, await (driver[one] as Method)(filter, options));
-    replace(name, async (plain, filter: Document = {}, options: Document = {}, ...rest) => {
-      if (options.explain) return plain(filter, options, ...rest);
+function interceptDeletion(
+  methods: Methods,
+  name: "deleteOne" | "deleteMany" | "findOneAndDelete",
+  writer: () => Writer,
+): void {
+  const forOneDocument = name === "deleteMany" ? "deleteOne" : name;
+  const send: Send = async (driver, { filter, options }) =>
+    ifMatched(forOneDocument, options, await (driver[forOneDocument] as Method)(filter, options));
+  replace(
+    methods,
+    name,
+    async (original, filter: Document = {}, options: Document = {}, ...rest) => {
+      if (options.explain) return original(filter, options, ...rest); // it deletes nothing
       if (name === "deleteMany") return deleted(await writer().deleteAll(filter, options, send));
       const result = await writer().delete(filter, options, send);
       return result ?? (name === "deleteOne" ? deleted(0) : notFound(options));
-    });
-  }
-
-  for (const name of ["replaceOne", "findOneAndReplace"]) {
-    replace(name, async () => refuse(name, "replace a document", "use overwrite and save"));
-  }
-  replace("bulkWrite", async (plain, operations: Document[], options: Document = {}, ...rest) => {
-    const all = operations.flatMap(Object.entries);
-    const withNames = all.filter(([name, op]) => {
-      if (/^update(One|Many)$/.test(name)) return namesOf(name, op.update) || op.upsert;
-      return (
-        /^(insertOne|deleteOne|deleteMany)$/.test(name) ||
-        refuse("bulkWrite", `have ${name}`, "use updateOne")
-      );
-    });
-    if (!withNames.length) return plain(operations, options, ...rest);
-    const writes = all.map(([name, op]) => {
-      const { document, filter, update, ...own } = op;
-      const given = [document, filter, update, { ...options, ...own }].filter(Boolean);
-      return {
-        op: document ?? op,
-        run: async () => (methods[name] as Method)(...given) as Document,
-      };
-    });
-    return inTurn(writes, options, writer().mongoose);
-  });
+    },
+  );
 }
 
-/** Inserts an upsert's document. If another writer is faster, updates it, as MongoDB does. */
+/** If any operation of a `bulkWrite` needs the writer, all go through the methods above. */
+function interceptBulkWrite(methods: Methods, writer: () => Writer): void {
+  const needsWriter = ([name, op]: [string, Document]) => {
+    if (["insertOne", "deleteOne", "deleteMany"].includes(name)) return true;
+    if (name === "updateOne" || name === "updateMany") {
+      return checkedNamesIn(name, op.update, writer()) || op.upsert;
+    }
+    return refuse("bulkWrite", `have ${name}`, "use updateOne");
+  };
+  replace(
+    methods,
+    "bulkWrite",
+    async (original, operations: Document[], options: Document = {}, ...rest) => {
+      const all = operations.flatMap(Object.entries);
+      // Not `some`: every operation is checked, so that a refusal comes before the first write.
+      if (!all.filter(needsWriter).length) return original(operations, options, ...rest);
+      const writes = all.map(([name, op]) => {
+        const { document, filter, update, ...opOptions } = op;
+        // Leaves (document, options), (filter, options) or (filter, update, options).
+        const given = [document, filter, update, { ...options, ...opOptions }].filter(Boolean);
+        return {
+          op: document ?? op,
+          run: async () => (methods[name] as Method)(...given) as Document,
+        };
+      });
+      return inTurn(writes, options, writer().mongoose);
+    },
+  );
+}
+
+/** Returns the names and scopes that an update changes, if any. Refuses them in `updateMany`. */
+function checkedNamesIn(method: string, update: Update, writer: Writer): Document | undefined {
+  const names = namesIn(update, writer.names.fields, writer.key);
+  if (names && method === "updateMany") {
+    refuse(method, `change ${Object.keys(names)[0]}`, "use save or updateOne for each document");
+  }
+  return names;
+}
+
+/**
+ * Inserts an upsert's document. If another writer is faster, updates that one, as MongoDB does.
+ *
+ * Two upserts for "alice" both find no document, and both try to insert it. The slower one meets a
+ * duplicate if the faster one has committed, and a pending name if that is still running. It then
+ * waits. Any other duplicate, in a document that does not match the filter, is the caller's error.
+ */
 async function insertOrUpdate(insert: () => Promise<unknown>, update: () => Promise<unknown>) {
   const deadline = performance.now() + WAIT_MS_MAX;
   for (let pauseMs = 10; ; pauseMs *= 2) {
@@ -133,7 +204,8 @@ async function insertOrUpdate(insert: () => Promise<unknown>, update: () => Prom
 function ifMatched(name: string, options: Document, given: unknown): unknown {
   const result = given as Document | null;
   if (name.startsWith("find")) {
-    return (options.includeResultMetadata ? result?.value : result) ? result : undefined;
+    const document = options.includeResultMetadata ? result?.value : result;
+    return document ? result : undefined;
   }
   return result?.matchedCount || result?.deletedCount ? result : undefined;
 }

@@ -1,7 +1,9 @@
 /**
  * Gives Mongoose's documents the names that were granted, such as a generated slug.
  *
- * A collection gets only their values. So hooks note the documents, and they are found by `_id`.
+ * After `post.save()`, `post.slug` must be "hello-2" if that is what was stored. But the plugin
+ * works at the collection, which gets only the values of `post`, and not the object. So a hook
+ * notes each document that is about to be saved, and the writer finds it again by its `_id`.
  */
 
 import type { Document } from "mongoose";
@@ -20,6 +22,7 @@ export class Saving {
     },
   );
 
+  /** Notes a document that may be saved soon. */
   add(document: Document<unknown>): void {
     const id = idOf(document);
     const references = this.#byId.get(id) ?? new Set();
@@ -29,16 +32,18 @@ export class Saving {
     this.#cleanUp.register(document, [id, reference]);
   }
 
-  /** Sets a name in the documents with this `_id` that have asked for a different name. */
-  tell(id: unknown, path: string, asked: unknown, granted: unknown): void {
-    if (!granted || granted === asked) return;
-    const wanted = textOf(id);
-    // A later hook may have set the _id, as for a counter.
-    const noted = this.#byId.get(wanted) ?? [...this.#byId.values()].flatMap((each) => [...each]);
+  /** Replaces a requested name with the granted one, in the noted documents with this `_id`. */
+  setGranted(id: unknown, path: string, requested: unknown, granted: unknown): void {
+    if (!granted || granted === requested) return;
+    const idText = textOf(id);
+    // A later hook may have set the _id, as for a counter. The document is then noted under its
+    // earlier _id, and only a search of all documents finds it.
+    const noted = this.#byId.get(idText) ?? [...this.#byId.values()].flatMap((each) => [...each]);
     for (const reference of noted) {
       const document = reference.deref();
-      if (!document || idOf(document) !== wanted) continue;
-      if ((document.get(path, null, { getters: false }) || "") !== (asked || "")) continue;
+      if (!document || idOf(document) !== idText) continue;
+      // Another object for the same document, with another value, is not the one being saved.
+      if ((document.get(path, null, { getters: false }) || "") !== (requested || "")) continue;
       document.set(path, granted, undefined, { overwriteImmutable: true });
       document.unmarkModified(path);
     }

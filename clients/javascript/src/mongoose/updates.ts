@@ -1,4 +1,15 @@
-/** Finds the names in one of MongoDB's updates, and merges the write of the protocol into it. */
+/**
+ * Finds the names in one of MongoDB's updates, and merges the write of the protocol into it.
+ *
+ * Say that an application sends { $set: { slug: "", title: "Hello" }, $inc: { edits: 1 } }.
+ * `namesIn` finds that it asks for a new slug, which must be claimed before the write. The registry
+ * grants "hello-2". `merged` then returns one update with that slug, the title, the $inc, and the
+ * store's own fields, such as the *stamp*, which records the claim.
+ *
+ * A *path* is the dotted name of a field, and a *target* is a path that an update writes. A target
+ * *covers* itself and all paths below it: writing "local" also writes "local.email".
+ * A *scope* is a field within whose value a name is unique, so a new scope is a new name.
+ */
 
 import { types } from "node:util";
 import type { Document } from "mongodb";
@@ -12,7 +23,8 @@ export type Update = Document | Document[];
 const ASSIGNING = ["$set", "$unset"];
 
 /**
- * Returns what `UniqueNames.set` needs of an update, or undefined if it changes no name or scope.
+ * Returns the new names and scopes in an update, by path, or undefined if it has none. For a slug
+ * that is to be generated, it adds the new title. That is what `UniqueNames.set` needs.
  *
  * @throws {InvalidRequest} It may change one in a way that cannot be foreseen, or the key.
  */
@@ -30,6 +42,8 @@ export function namesIn(
       throw new InvalidRequest(`an update cannot write ${target}; leave it out`, { field: target });
     }
     for (const path of guarded.filter((each) => covers(target, each) || covers(each, target))) {
+      // A name must be claimed before the write, so the update must spell it out. $rename does
+      // not, and neither does a write to a part of the field, such as "email.0".
       if (!ASSIGNING.includes(operator) || !covers(target, path)) {
         const message = `${operator} cannot change ${path}; give it a value with $set, or $unset it`;
         throw new InvalidRequest(message, { field: path });
@@ -46,45 +60,62 @@ export function namesIn(
 /**
  * Returns an update with the names that were granted in place of those that were asked for.
  *
- * @param own The operators of the store, which have only the names and scopes that change.
+ * @param fromStore The store's own update: the names and scopes that change, their copies, and the
+ *   stamp.
  */
-export function merged(update: Document, own: { $set: Document; $unset: Document }): Document {
-  const [$set, $unset] = [{ ...update.$set }, { ...update.$unset }];
+export function merged(
+  update: Document,
+  fromStore: { $set: Document; $unset: Document },
+): Document {
+  const $set = { ...update.$set };
+  const $unset = { ...update.$unset };
   const targets = [...Object.keys($set), ...Object.keys($unset)];
-  const put = (path: string, value: unknown) => {
+  /** Makes the update write a value at a path. Undefined removes the field. */
+  const write = (path: string, value: unknown) => {
+    // MongoDB refuses an update that writes both "local" and "local.email". So the name goes into
+    // the caller's value for "local". If the caller removes "local", the name goes with it.
     const parent = targets.find((each) => each !== path && covers(each, path));
-    if (!parent) {
-      delete $set[path];
-      delete $unset[path];
-    } else if (parent in $set) {
-      const rest = `value${path.slice(parent.length)}`;
-      $set[parent] = withValue({ value: plain($set[parent]) }, rest, value).value;
+    if (parent) {
+      if (!(parent in $set)) return;
+      const below = `value${path.slice(parent.length)}`;
+      $set[parent] = withValue({ value: asPlain($set[parent]) }, below, value).value;
+      return;
     }
-    return !parent;
+    delete $set[path];
+    delete $unset[path];
+    if (value === undefined) $unset[path] = "";
+    else $set[path] = value;
   };
-  for (const [path, value] of Object.entries(own.$set)) if (put(path, value)) $set[path] = value;
-  for (const path of Object.keys(own.$unset)) {
-    if (assigned(update, path) !== null && put(path, undefined)) $unset[path] = "";
+  for (const [path, value] of Object.entries(fromStore.$set)) write(path, value);
+  for (const path of Object.keys(fromStore.$unset)) {
+    // If the caller sets the name to null, the field stays null, instead of being removed.
+    if (assigned(update, path) !== null) write(path, undefined);
   }
-  const { $setOnInsert: _, ...rest } = update; // it could conflict, and the document exists
-  return { ...rest, $set, $unset };
+  // The document exists, so $setOnInsert has no effect. But its paths could conflict with these.
+  const { $setOnInsert: _, ...otherOperators } = update;
+  return { ...otherOperators, $set, $unset };
 }
 
 /** What an upsert inserts if no document matches. */
 export interface Insertion {
-  /** The values that the filter and the update give the paths that were asked for. */
+  /** The values of the new document at `paths`, from the update or else from the filter. */
   document: Document;
   /** Returns an upsert that matches no document, and inserts this one with the store's values. */
-  upsertOf(key: Document, own: { $set: Document }): { filter: Document; update: Update };
+  upsertOf(key: Document, fromStore: { $set: Document }): { filter: Document; update: Update };
 }
 
 /**
- * Foresees some paths of the document that an upsert inserts. MongoDB computes all others.
+ * Foresees the key and the names of the document that an upsert inserts, so that they can be
+ * claimed first. MongoDB computes all other fields.
  *
- * MongoDB gets only the equalities that were found here, so it cannot infer another name.
+ * An upsert also takes values from its filter: { username: "alice" } gives the new document that
+ * name. MongoDB gets only the equalities that were found here, so it cannot infer another name.
+ *
+ * @param paths Those of the key, the names, their scopes and their titles.
  */
 export function insertionOf(filter: Document, given: Update, paths: readonly string[]): Insertion {
   const equalities = equalitiesOf(filter);
+  // A pipeline has no names: `namesIn` has refused those.
   const { $setOnInsert, ...rest }: Document = Array.isArray(given) ? {} : given;
   const update = { ...rest, $set: { ...$setOnInsert, ...rest.$set } };
   for (const target of Object.keys({ ...equalities, ...update.$set })) {
@@ -94,18 +125,16 @@ export function insertionOf(filter: Document, given: Update, paths: readonly str
   }
   let document: Document = {};
   for (const path of paths) {
-    const value = assigned(update, path);
-    document = withValue(
-      document,
-      path,
-      value === undefined ? assigned({ $set: equalities }, path) : value,
-    );
+    const fromUpdate = assigned(update, path);
+    const value = fromUpdate === undefined ? assigned({ $set: equalities }, path) : fromUpdate;
+    document = withValue(document, path, value);
   }
   const wrapped = (values: Document, operator: string) =>
     Object.fromEntries(Object.entries(values).map(([path, each]) => [path, { [operator]: each }]));
   return {
     document,
     upsertOf: (key, { $set }) => ({
+      // No document has the new stamp yet, so this filter matches none, and MongoDB inserts.
       filter: wrapped({ ...equalities, ...key, [STAMP]: $set[STAMP] }, "$eq"),
       update: Array.isArray(given)
         ? [...given, { $set: wrapped($set, "$literal") }]
@@ -114,17 +143,22 @@ export function insertionOf(filter: Document, given: Update, paths: readonly str
   };
 }
 
-/** Returns the values that an upsert takes from its filter, by their dotted paths. */
+/**
+ * Returns the values that an upsert takes from its filter, by their dotted paths.
+ *
+ * These are the conditions that allow only one value: a plain value, $eq, and a $in or $all with a
+ * single element. They also count within $and, and within an $or that has a single branch.
+ */
 function equalitiesOf(filter: Document): Document {
   const found: Document = {};
-  const sole = (list: unknown) => (Array.isArray(list) && list.length === 1 ? list : []);
+  const ifSingle = (list: unknown) => (Array.isArray(list) && list.length === 1 ? list : []);
   for (const [path, condition] of Object.entries(filter)) {
     if (path === "$and") Object.assign(found, ...condition.map(equalitiesOf));
-    if (path === "$or") Object.assign(found, ...sole(condition).map(equalitiesOf));
+    if (path === "$or") Object.assign(found, ...ifSingle(condition).map(equalitiesOf));
     if (path.startsWith("$")) continue;
     const hasOperators = isPlain(condition) && Object.keys(condition)[0]?.startsWith("$");
     const { $eq, $in, $all }: Document = hasOperators ? condition : { $eq: condition ?? null };
-    for (const value of [$eq, ...sole($in), ...sole($all)]) {
+    for (const value of [$eq, ...ifSingle($in), ...ifSingle($all)]) {
       const isPattern = types.isRegExp(value) || value?._bsontype === "BSONRegExp";
       if (value !== undefined && !isPattern) found[path] = value;
     }
@@ -139,10 +173,10 @@ function assigned({ $set = {}, $unset = {} }: Document, path: string): unknown {
     return Object.keys($unset).some((each) => covers(each, path)) ? null : undefined;
   }
   if (target === path) return $set[path] ?? null;
-  return valueAt({ value: plain($set[target]) }, `value${path.slice(target.length)}`) ?? null;
+  return valueAt({ value: asPlain($set[target]) }, `value${path.slice(target.length)}`) ?? null;
 }
 
-/** Returns each path that an update writes, with the name of the operator. */
+/** Returns [operator, target] for each path that an update writes. Refuses stages like $project. */
 function targetsOf(update: Update): [string, string][] {
   const isPipeline = Array.isArray(update);
   const entries = [update].flat().flatMap((each) => Object.entries(each));
@@ -150,9 +184,10 @@ function targetsOf(update: Update): [string, string][] {
     if (isPipeline && !["$addFields", ...ASSIGNING].includes(operator)) {
       throw new InvalidRequest(`${operator} could change names; use $set or $unset`);
     }
-    const isList = isPipeline && operator === "$unset";
+    const isList = isPipeline && operator === "$unset"; // as in { $unset: ["a", "b"] }
     const paths: string[] = isList ? [argument].flat() : Object.keys(argument ?? {});
     if (operator === "$rename") paths.push(...Object.values<string>(argument));
+    // A pipeline's $set can compute its value, so it must not pass for the operator $set.
     return paths.map((path): [string, string] => [isPipeline ? "a pipeline" : operator, path]);
   });
 }
@@ -161,9 +196,9 @@ function covers(parent: string, path: string): boolean {
   return `${path}.`.startsWith(`${parent}.`);
 }
 
-/** Mongoose leaves subdocuments in an update, for the driver to convert. */
-function plain(value: unknown): unknown {
+/** Turns the subdocuments that Mongoose leaves in an update into plain objects. */
+function asPlain(value: unknown): unknown {
   const converted = Object(value).$isSingleNested ? Object(value).toBSON() : value;
   if (!isPlain(converted) || converted._bsontype || converted.toBSON) return converted;
-  return Object.fromEntries(Object.entries(converted).map(([key, each]) => [key, plain(each)]));
+  return Object.fromEntries(Object.entries(converted).map(([key, each]) => [key, asPlain(each)]));
 }
