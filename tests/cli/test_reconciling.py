@@ -273,6 +273,17 @@ def test_a_moving_name_loses_only_the_databases_that_lack_its_row(
     assert places(store).get("bob") == after
 
 
+def test_a_row_whose_name_has_a_wrong_owner_is_reported_as_unprotected(
+    store: ObservedStore,
+) -> None:
+    """A restored registry must not open while such a row remains."""
+    claimed(store.names, "user:ann", "1", "eu")
+    claimed(store.names, "user:bob", "2", "eu")
+    store.names.databases.report("eu", "production")
+    reconcile(store.names, "user", lambda: [("ann", "1"), ("bob", "3")], databases=["eu"])
+    assert store.names.databases.get("eu").namespaces[0].comparison.missing == 1
+
+
 # -- mistakes can be undone -----------------------------------------------------------------------
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from namestore import NameStore, errors
 from namestore.contrib.reconcile import reconcile
+from namestore.contrib.reconcile._source import RowSource
 from tests.support.restored import restored_into
 from tests.support.served_node import served_node
 
@@ -39,6 +40,17 @@ def test_wrong_or_old_rows_change_nothing_and_do_not_open_the_registry(tmp_path:
             names.cluster.open()
         compare(rows.copy)
         names.cluster.open()
+
+
+def test_only_a_person_takes_a_name_from_a_database_that_is_not_read(tmp_path: Path) -> None:
+    with restored_into(tmp_path / "node") as before:
+        before.databases.register_many(["user:alice", "user:bobby"], "1", database="us")
+    with served_node(tmp_path / "node") as node, NameStore(node.endpoint, timeout=60) as names:
+        by_agent = RowSource(lambda add: add([("alice", "2", "eu", "")]))
+        by_agent.may_adopt = False
+        reconcile(names, "user", by_agent, fix=True, databases=["eu"])
+        reconcile(names, "user", lambda: [("bobby", "3")], fix=True, databases=["eu"])
+        assert [(each.owner, each.database) for each in names.list()] == [("1", "us"), ("3", "eu")]
 
 
 def test_a_file_neither_speaks_for_agents_nor_adds_a_duty_beside_them(namestore: NameStore) -> None:

@@ -153,7 +153,10 @@ def test_after_a_release_the_name_of_a_lost_row_is_free_only_in_its_protected_da
     assert not write(names, PROMOTED, "again", "", "mail:field")  # the 30 days of reconciling
 
 
-def test_healing_comes_back_to_a_pending_name_and_frees_none(names: NameStore) -> None:
+@pytest.mark.parametrize("claimer", ("bob", "ann"))
+def test_healing_comes_back_to_a_pending_name_and_frees_none(
+    names: NameStore, claimer: str
+) -> None:
     """The failover loses a deletion and a sign-up."""
 
     class Survivors(RowSource):
@@ -163,7 +166,7 @@ def test_healing_comes_back_to_a_pending_name_and_frees_none(names: NameStore) -
     write(names, EU, "ann", "", "mail:a")
     write(names, EU, "ann", "mail:a", "")
     write(names, EU, "lost", "", "mail:b")
-    names.claims.claim("open", owner="bob", names=["mail:a"], **US)
+    names.claims.claim("open", owner=claimer, names=["mail:a"], **US)
     position = 0
     for _ in range(2):
         position, _ = heal(names, "eu", "db/2", position, {"mail": Survivors(print)})
