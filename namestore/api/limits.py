@@ -15,6 +15,8 @@ BATCH_REQUESTS_MAX = 1000
 SMALL_CALL_NAMES_MAX = 32
 PAGE_SIZE_MAX = 1000
 CANDIDATES_MAX = 100
+# The slugs that one post can try.
+SLUGS_MAX = 16
 # The names that a reset shows.
 EXAMPLES_MAX = 5
 # If none of this many rows matches a name, they are probably the wrong rows.

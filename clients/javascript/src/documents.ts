@@ -20,7 +20,7 @@ import { textOf } from "./keys.js";
 import { CollectionLabel } from "./label.js";
 import { heal, type ReconcileOptions, reconcile } from "./reconcile.js";
 import type { Report } from "./report.js";
-import { slugCandidates } from "./slugs.js";
+import { isChosen, SlugSearch, wordsOf } from "./slugs.js";
 import { type FieldChange, GRACE_MS, type Plan, rowsOf, Stamps, type Swept } from "./stamps.js";
 import type { Document, Store } from "./store.js";
 import { watchedBy } from "./testing/watched.js";
@@ -303,11 +303,11 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       if (!generates && field.nameIn(after) === old && !hasOtherValue) return [];
       const localPart = field.localPartIn(after);
       if (localPart === null && !generates) return [{ field, old, candidates: [] }];
-      const title = () => field.titleIn(after);
-      const localParts = isSlug
-        ? slugCandidates(localPart ?? "", title, field.slugify)
-        : [localPart];
-      return [{ field, old, candidates: localParts.map((each) => field.prefixIn(after) + each) }];
+      const [prefix, slug] = [field.prefixIn(after), localPart ?? ""];
+      if (!isSlug || isChosen(slug)) return [{ field, old, candidates: [prefix + slug] }];
+      const words = wordsOf(field.titleIn(after), field.slugify);
+      const search = new SlugSearch({ prefix, slug, words, short: true }, "both");
+      return [{ field, old, candidates: search.names, search }];
     });
     return { changes, scopesAndTitles };
   }

@@ -29,7 +29,8 @@ export interface Slug<Other extends string = string> extends Scoped<Other> {
  *   then hello-world-2 to -9, then hello-world- with a short SHA. Accents and scripts other than
  *   Latin are dropped. Without a title, the slug is a SHA of 7 digits, or more if they are taken.
  *   `slugify` is your own function from the title to a slug, to which a number may be added.
- *   For `scope`, see `Scoped`.
+ *   A generated slug has at most 50 characters. Under a shorter policy, it still fits, but a first
+ *   post may get a number, and a repeated title a SHA alone. For `scope`, see `Scoped`.
  */
 export function slug<const Other extends string = never>(
   namespace: string,

@@ -6,7 +6,6 @@ import { test } from "node:test";
 import { Binary, Decimal128, Double, Long, ObjectId, UUID } from "mongodb";
 import { Collection } from "../dist/collection.js";
 import { keyOf, ownerOf } from "../dist/keys.js";
-import { slugCandidates } from "../dist/slugs.js";
 import { copyOf } from "../dist/validator.js";
 
 const examples = JSON.parse(readFileSync(new URL("../../../docs/documents.json", import.meta.url)));
@@ -57,14 +56,6 @@ test("an origin has the documented identity", async () => {
   for (const { origin: text, identity } of examples.identities) {
     const collection = new Collection({ origin: async () => ({ text, key: [] }) }, [], []);
     assert.equal((await collection.identify()).identity, identity);
-  }
-});
-
-test("Latin titles give the slugs that Python gives", () => {
-  for (const [title, slugs] of Object.entries(JSON.parse(process.env.SLUGS))) {
-    const masked = (all) =>
-      all.map((each) => each.replace(/\b[0-9a-f]{4,40}$/, (sha) => sha.length));
-    assert.deepEqual(masked(slugCandidates("", () => title)), masked(slugs));
   }
 });
 

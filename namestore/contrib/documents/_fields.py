@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
@@ -10,8 +9,8 @@ from numbers import Number
 from typing import Any
 
 from namestore.api.names import NAMESPACE
-from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, Slugify, slug_candidates
-from namestore.contrib._claims._rows import SLUG_CHARS_MIN, local_part_of
+from namestore.client.slugs import TITLE_SLUG_CHARS_MAX, Slugify, SlugSearch, is_chosen
+from namestore.contrib._claims._rows import SLUG_CHARS_MIN, local_part_of, slug_search
 from namestore.contrib.documents._store import Document
 from namestore.errors import ConfigError, InvalidRequest
 
@@ -41,7 +40,9 @@ class Slug:
     Attributes:
         namespace: Such as "post".
         populate_from: The field with the title. Without a usable title, the slug is a short SHA.
-        length_max: The maximum length of a slug from a title, in characters; at least 16.
+        length_max: The maximum length of a generated slug, in characters; at least 16. Under a
+            shorter policy, a slug still fits, but a first post may get a number, and a repeated
+            title a SHA alone.
         scope: As for `Scoped`. None: the slugs are unique in the whole namespace.
         slugify: A function that turns the title into a slug. None: transliterate it to ASCII.
     """
@@ -104,23 +105,18 @@ class NameField:
         """The inverse of `name_in`."""
         return name.partition("/" if self.scope else ":")[2]
 
-    def candidates(self, values: Document, *, generates: bool) -> list[str]:
-        """Returns the names to try, best first. Empty: the field has no name."""
+    def search(self, values: Document, *, generates: bool) -> SlugSearch | None:
+        """Returns the search for a slug, if one is generated or a whole SHA may be replaced."""
         local_part = self.local_part_in(values)
-        if local_part is None and not generates:
-            return []
-        local_parts = [local_part or ""]
-        if self._slug and (generates or re.fullmatch("[0-9a-f]{40}", local_parts[0])):
-            title, length = self._title_in(values), self._slug.length_max
-            local_parts = slug_candidates(
-                local_part,
-                title=title,
-                seed=os.urandom(16),
-                short=True,
-                length_max=length,
-                make_slug=self._slug.slugify,
-            )
-        return [self.prefix_in(values) + each for each in local_parts]
+        if not self._slug or is_chosen(local_part) or not (local_part or generates):
+            return None
+        prefix, title = self.prefix_in(values), self._title_in(values)
+        return slug_search(prefix, local_part, title, self._slug.length_max, self._slug.slugify)
+
+    def candidates(self, values: Document) -> list[str]:
+        """Returns the name to claim if there is no `search`. Empty: the field has no name."""
+        local_part = self.local_part_in(values)
+        return [] if local_part is None else [self.prefix_in(values) + local_part]
 
     def check(self, values: Document) -> None:
         """Raises `InvalidRequest` if the field has a value that cannot become a name."""

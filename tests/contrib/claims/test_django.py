@@ -465,6 +465,24 @@ def test_slugs_come_from_titles_and_are_unique_across_databases() -> None:
     assert re.fullmatch("[0-9a-f]{7}", authors["default"].post_set.create(title="?!").slug)
 
 
+def test_every_title_gets_a_slug_under_a_policy_that_is_shorter_than_the_field(
+    names: MemoryStore,
+) -> None:
+    version = names.get_namespace("post").policy_version
+    policy = policy_from({"length_max": 20, "reserved": ["acme*"]})
+    assert names.put_namespace("post", policy, expected_version=version)
+    posts = sign_up("alice").post_set
+    for title, expected in (
+        ("Notes from my first week", "notes-from-my-first"),
+        ("Notes from my first week", "notes-from-my-2"),
+        ("Acme", "[0-9a-f]{7}"),
+        ("No room for a number", "no-room-for-a-number"),
+        ("No room for a number", "[0-9a-f]{7}"),
+    ):
+        assert re.fullmatch(expected, posts.create(title=title).slug)
+    assert len(held(names)) == 6
+
+
 def test_a_retry_after_a_rollback_gets_the_same_slug() -> None:
     author = sign_up("alice")
     for _ in range(2):

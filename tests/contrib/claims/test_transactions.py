@@ -11,8 +11,7 @@ from unittest.mock import Mock
 import pytest
 import sqlalchemy as sa
 
-from namestore.client.slugs import slug_candidates
-from namestore.contrib._claims import Claims, NameChange, Swept
+from namestore.contrib._claims import Claims, Swept
 from namestore.contrib.sqlalchemy._connection import Connection
 from namestore.errors import NameRefused, NoQuorum
 from namestore.policy import policy_from
@@ -99,15 +98,6 @@ def test_rolled_back_claims_cost_no_candidate_and_are_found_by_name(
     site.crash(Post(), Post(), Page(name="home"))
     site.begin(Post(), Post(), Page(name="home")).commit()
     assert site.held() == ["page:home", "post:hello", "post:hello-2", "post:hello-3"]
-
-
-def test_a_row_can_have_a_slug_for_each_of_many_languages(open_site: Callable[..., Site]) -> None:
-    site = open_site("sqlite")
-    slugs = slug_candidates(None, title="Notes from my first week at the harbour", seed=b"")
-    wanted = [NameChange("ann", None, [f"post-{n}:{each}" for each in slugs]) for n in range(30)]
-    with site.engine.begin() as connection:
-        changes = Claims(site.names, "eu").change_all(Connection(connection), wanted)
-    assert [each.name for each in changes] == [each.new[0] for each in wanted]
 
 
 def test_a_rolled_back_claim_on_a_look_alike_costs_no_candidate(

@@ -17,7 +17,7 @@ from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from namestore import NameStore, Policy, Refusal, aio, errors
-from namestore.contrib._claims import Claims
+from namestore.contrib._claims import Claims, NameChange
 from namestore.contrib.sqlalchemy import attach, name_options, unique_name, unique_slug
 from namestore.localcluster._process import HOST
 from tests.support.programs import run_program
@@ -216,12 +216,22 @@ def test_a_condition_that_differs_from_the_field_is_refused(
     assert held(names, namespace).keys() == {"home"}
 
 
+def test_a_protected_slug_is_cut_again_for_a_short_policy(
+    names: NameStore, shop: Shop, eu: Site
+) -> None:
+    assert names.put_namespace(f"{shop.t}-post", Policy(length_max=10))
+    shop.sites = (eu,)
+    shop.protect()
+    shop.add(0, post := shop.post(title="Notes from my first week"))
+    assert post.slug == "notes-from"
+
+
 def test_a_slug_gets_a_free_candidate_at_the_owners_limit(names: NameStore, eu: Site) -> None:
     t = table_name()
     assert names.put_namespace(t, Policy(names_per_owner_max=1))
     names.register(f"{t}:old", "ann")
     names.register(f"{t}:a", "bob")
-    chosen = Claims(names, eu.name).choose("ann", old=f"{t}:old", new=[f"{t}:a", f"{t}:b"])
+    chosen = Claims(names, eu.name).choose(NameChange("ann", f"{t}:old", [f"{t}:a", f"{t}:b"]))
     assert chosen == f"{t}:b"
 
 

@@ -18,27 +18,34 @@ export interface Spelled {
   displayName: string;
   /** Why it is not granted. Undefined: it is allowed. */
   finding?: string | undefined;
+  /** The limit, if the name is too long. */
+  limit?: { rule: string; limit: number; character: string; allowed: string } | undefined;
   /** True if `override` passes the finding. */
   canOverride?: boolean;
   /** True if it is no name under any policy. */
   isMalformed?: boolean;
 }
 
+const TOO_LONG = "this name is too long";
+
 // `override` passes `start`, but not `pattern`.
 const PRESETS = {
   username: {
     start: /^(?=.*\p{L})(?![.-])/u,
     pattern: /^[\p{L}\p{M}\p{Nd}_.'-]{3,30}$/u,
+    lengthMax: 30,
     rule: "use 3 to 30 letters, digits and _ . ' -, with a letter, and no dot or hyphen first",
   },
   slug: {
     start: /^(?=.*[\p{L}\p{Nd}])(?![.-])/u,
     pattern: /^[\p{L}\p{M}\p{Nd}_.-]{1,200}$/u,
+    lengthMax: 200,
     rule: "use 1 to 200 letters, digits and _ . -, and no dot or hyphen first",
   },
   email: {
     start: /^/,
     pattern: /^[^\s@]+@[^\s@.]+(\.[^\s@.]+)+$/u,
+    lengthMax: LOCAL_PART_BYTES_MAX,
     rule: "write an email address, such as ann@example.org",
   },
 };
@@ -66,7 +73,10 @@ export function spell(policies: Policies, displayName: string): Spelled {
   const text = displayName.normalize("NFC");
   const [, namespace = "", rest = ""] = /^([a-z][a-z0-9-]{0,31}):(.*)$/s.exec(text) ?? [];
   const malformed = namespace ? findingOfForm(rest) : "write a namespace and a colon first";
-  if (malformed) return { name: text, displayName, finding: malformed, isMalformed: true };
+  if (malformed) {
+    const limit = malformed === TOO_LONG ? details("BYTES", LOCAL_PART_BYTES_MAX) : undefined;
+    return { name: text, displayName, finding: malformed, limit, isMalformed: true };
+  }
   const policy = policies.get(namespace);
   if (!policy) return { name: text, displayName };
   const scope = policy.scoped ? rest.slice(0, rest.indexOf("/") + 1) : "";
@@ -75,12 +85,17 @@ export function spell(policies: Policies, displayName: string): Spelled {
   if (policy.scoped && scope.length < 2) {
     return { name, displayName, finding: "write a scope and a slash before the name" };
   }
-  const { start, pattern, rule } = PRESETS[policy.preset];
+  const { start, pattern, lengthMax, rule } = PRESETS[policy.preset];
   // Wide characters count twice towards the least length.
   const wide = localPart.length === 2 ? localPart.replace(/[\u2e80-\ud7a3]/g, "$&$&") : localPart;
   const fits = pattern.test(wide);
   const finding = fits && start.test(localPart) ? undefined : rule;
-  return { name, displayName, finding, canOverride: fits };
+  const limit = [...localPart].length > lengthMax ? details("", lengthMax) : undefined;
+  return { name, displayName, finding, limit, canOverride: fits };
+}
+
+function details(rule: string, limit: number): Spelled["limit"] {
+  return { rule, limit, character: "", allowed: "" };
 }
 
 /** Returns why no policy can allow a local part, in the words of a node. */
@@ -90,5 +105,5 @@ function findingOfForm(localPart: string): string | undefined {
     return "this name contains a character that is not allowed";
   }
   const isTooLong = new TextEncoder().encode(localPart).length > LOCAL_PART_BYTES_MAX;
-  return isTooLong ? "this name is too long" : undefined;
+  return isTooLong ? TOO_LONG : undefined;
 }
