@@ -102,6 +102,10 @@ class SharedEtcdClient:
     async def settle(self, name: str, owner: str) -> None:
         expect((await self._api.txn(_confirm(name, owner), timeout=CALL_SECONDS)).succeeded, name)
 
+    async def post(self, title: str, name: str, owner: str) -> None:
+        del title  # the application has made the name from it
+        await self.claim(name, owner)
+
     async def look_up(self, name: str) -> None:
         response = await self._api.range(pb.RangeRequest(key=name.encode()), timeout=CALL_SECONDS)
         expect(response.kvs, name)

@@ -63,6 +63,10 @@ class SharedPostgresClient:
     async def settle(self, name: str, owner: str) -> None:
         await self._execute(_SETTLE, name, owner)
 
+    async def post(self, title: str, name: str, owner: str) -> None:
+        del title  # the application has made the name from it
+        await self.claim(name, owner)
+
     async def look_up(self, name: str) -> None:
         await self._execute(_LOOK_UP, name)
 
