@@ -12,6 +12,7 @@ import pytest
 
 from namestore import PRESETS, NameStore
 from namestore.admin import Comparison
+from namestore.api.identities import in_place_of_agents
 from namestore.contrib.reconcile._healing import heal
 from namestore.contrib.reconcile._source import RowSource, SourceRow
 from namestore.errors import InvalidRequest, NameTaken, WrongDatabase
@@ -140,17 +141,20 @@ def test_after_a_release_the_name_of_a_lost_row_is_free_only_in_its_protected_da
     names: NameStore,
 ) -> None:
     names.put_namespace("user", PRESETS["username"])
-    for name in ("user:alice", "mail:a", "mail:field"):
+    for name in ("user:alice", "mail:a", "mail:field", "mail:file"):
         write(names, EU, "lost", "", name)
     names.databases.release("user:alice", "lost", reconciling=True, **PROMOTED)
     names.databases.release("mail:a", "lost", reconciling=True, **PROMOTED)
     names.databases.release("mail:field", "lost", reconciling=True, database="eu", identity="db")
+    of_file = in_place_of_agents("db")
+    names.databases.release("mail:file", "lost", reconciling=True, database="eu", identity=of_file)
     names.claims.claim("failed", owner="failed", names=["mail:a"], **PROMOTED)
     names.claims.settle(rolled_back=["failed"], **PROMOTED)
     assert not write(names, US, "bob", "", "mail:a")
     assert write(names, PROMOTED, "again", "", "mail:a")
     assert not write(names, PROMOTED, "again", "", "user:alice")  # the policy's hold-back
     assert not write(names, PROMOTED, "again", "", "mail:field")  # the 30 days of reconciling
+    assert not write(names, PROMOTED, "again", "", "mail:file")  # a file may be incomplete
 
 
 @pytest.mark.parametrize("claimer", ("bob", "ann"))
