@@ -1,7 +1,16 @@
-"""Lets PostgreSQL enforce the registry for every writer; see design/triggers.md.
+"""Lets PostgreSQL enforce the registry for every writer; design/triggers.md has the decisions.
 
-`install` creates the objects of the SQL files and the triggers of `columns`, and `rows` registers
-the existing names. The triggers call an `agent`, which claims in `calls` and settles in `settler`.
+`namestore-cli protect` puts triggers on a column, such as users.username in the database eu. When a
+statement inserts "alice", the triggers call an *agent*, a process beside the database. The agent
+claims user:alice at the registry, and settles the claim once the transaction has ended.
+
+    the command       install, columns, rules   create the triggers, and store the column's rule
+                      rows, owners, servers     register the names of the existing rows
+    in the database   objects.sql               what the triggers run; begin reading here
+                      the other SQL files       the tables, and what migrations and replication do
+    the agent         agent, wire, calls        answer the triggers
+                      settler, repairs          settle claims, and repair after lost commits
+                      breaker, routes, watchdog limit and report outages
 """
 
 from importlib.util import find_spec

@@ -1,4 +1,11 @@
--- Says when an agent must compare all rows. A change needs a new VERSION in schema.py.
+-- Says when an agent must compare all rows of a namespace with the registry; see repairs.py.
+--
+-- Usually that is once a day, at `compare_at`. It is also due when rows may have changed without a
+-- claim: in a *gap*, such as a disabled trigger, or through a subscription. A gap can last for days, and
+-- a comparison reads the whole table. So the agent stores the `gap_state` that it has compared, and
+-- compares again only when that state changes.
+--
+-- A change of this file's behaviour needs a new VERSION in schema.py.
 
 -- Changes when a gap or a subscription begins or ends, and with each further change of
 -- the triggers, the partitions or the files during a gap. Empty: there is neither.
@@ -12,8 +19,15 @@ LANGUAGE sql STABLE AS $$
     FROM rules WHERE id = number
 $$;
 
--- The namespaces to compare now. `awaited` has those of which the registry needs a comparison. A column
--- that is gone or may have been swapped has no rows that could be read.
+-- Returns the namespaces to compare now. A namespace is due if one of these holds:
+--
+-- - It is in `awaited`: the registry needs a comparison of it.
+-- - The time of a rule has come, or its `gap_state` has changed.
+-- - Replication has changed a name of this database. While a table subscribes without a home, it is
+--   unknown which rows are this database's, so such changes count only once the subscription ends.
+--
+-- It is never due while one of its columns is gone or may have been swapped, because its rows
+-- cannot be read then.
 CREATE OR REPLACE FUNCTION namestore_protect.due(awaited text[]) RETURNS SETOF text
 LANGUAGE sql STABLE AS $$
     SELECT DISTINCT namespace FROM rules AS own WHERE CASE

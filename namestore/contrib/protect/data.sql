@@ -1,17 +1,27 @@
--- The schema namestore_data. Every role can read it, so that pg_dump and the fields need no further
--- right. Running this again changes nothing. A change needs a new VERSION in schema.py.
+-- The tables of a protected database, in the schema namestore_data.
+--
+-- objects.sql tells the story of a statement, which uses `rules`, `changes` and `namestore_claims`.
+-- `settings` says where the agents are. `progress`, `doubts` and `arrivals` serve the agents' repairs
+-- after failovers, migrations and replication; skip them at first. A *gap* is any reason why rows and
+-- registry may differ. The *installer* is the role that ran `protect`.
 --
 -- Invariants:
+--
+-- - Every role can read the schema, so that pg_dump and the fields need no further right.
 -- - Only the installer writes. No committed row has a secret, or a value of the application.
 -- - Each table has a primary key, without which a publication would forbid deleting from it.
 -- - There is no sequence, because it would change the application's lastval().
+--
+-- Running this file again changes nothing. A change of its behaviour needs a new VERSION in schema.py.
 
+-- The id of a claim is inserted in the transaction of its row, and deleted once the claim is
+-- settled.
 CREATE TABLE IF NOT EXISTS namestore_data.namestore_claims (id varchar(64) PRIMARY KEY);
 
 CREATE TABLE IF NOT EXISTS namestore_data.settings (
     is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
     version integer NOT NULL,
-    database text NOT NULL,
+    database text NOT NULL,  -- the label, such as eu
     identity text NOT NULL,  -- of the database in which `protect` ran
     agents text[] NOT NULL  -- connection strings of libpq
 );
@@ -33,8 +43,8 @@ CREATE TABLE IF NOT EXISTS namestore_data.rules (
     has_uuid_owner boolean NOT NULL,
     former_prefix text NOT NULL,  -- of the owners that UUIDs replace, until the rule is complete
     is_scoped boolean NOT NULL,
-    condition text,  -- as the user wrote it
-    home text,  -- the same
+    condition text,  -- --where, as the user wrote it
+    home text,  -- --home, as the user wrote it
     -- The columns at the last `protect`: name, owner, perhaps scope, and those of the conditions.
     aliases text[] NOT NULL,
     numbers smallint[] NOT NULL,  -- their attnum
@@ -45,9 +55,10 @@ CREATE TABLE IF NOT EXISTS namestore_data.rules (
     definition text NOT NULL,  -- the statements that created the triggers
     seal text NOT NULL,
     is_complete boolean NOT NULL DEFAULT false,  -- all existing rows have their names
-    compare_at timestamptz NOT NULL DEFAULT now() + interval '1 day',
+    compare_at timestamptz NOT NULL DEFAULT now() + interval '1 day',  -- the next comparison
     compared_gap text NOT NULL DEFAULT '',  -- `gap_state` before an agent's last comparison
-    -- The roles whose statements may have any option. As names, a dump would need these roles.
+    -- The roles whose statements may have any option. With the type regrole, a dump could be
+    -- restored only where these roles exist.
     trusted oid[] NOT NULL DEFAULT ARRAY[]::oid[],
     -- What `follow` in migrations.sql saw last.
     seen_table text[] NOT NULL,  -- schema and name
@@ -60,11 +71,14 @@ CREATE TABLE IF NOT EXISTS namestore_data.rules (
     column_names jsonb[]
 );
 
--- The transactions that changed a name while its rule was in doubt. `protect` deletes them.
+-- The transactions that changed a name while a migration may have swapped its column. Such a change
+-- frees no name, so the gap must stay even if the swap is undone. `protect` deletes these rows.
 CREATE TABLE IF NOT EXISTS namestore_data.doubts (rule integer, xact xid8, PRIMARY KEY (rule, xact));
 
--- A transaction in which replication has changed a name of this database, which makes no claim.
--- A comparison deletes these rows before it reads the table.
+-- The transactions in which replication has changed the name of a row that belongs to this
+-- database. Such a change makes no claim, so a row here asks the agents for a comparison. The
+-- comparison deletes these rows before it reads the table, so that a later arrival asks for another
+-- one.
 CREATE TABLE IF NOT EXISTS namestore_data.arrivals (rule integer, xact xid8, PRIMARY KEY (rule, xact));
 
 -- The changes of running statements. A NULL marks that all earlier ones are claimed. Agents
@@ -76,9 +90,17 @@ CREATE UNLOGGED TABLE IF NOT EXISTS namestore_data.changes (
     PRIMARY KEY (xact, seq)
 );
 
--- The present names of each rule's table and columns, or their last names if they are gone. A column
--- is found by its last name, or else by its number. `attnums` has NULL for a column that is gone.
--- `renaming` is a select list that gives the columns of a row `new` their aliases.
+-- Returns where each rule's table and columns are now, or their last names if they are gone.
+--
+--   columns       the columns with the name, the owner and perhaps the scope
+--   all_columns   these, followed by the other columns of the conditions
+--   attnums       the numbers of `all_columns`, with NULL for a column that is gone
+--   renaming      a select list that gives the columns of a row `new` their aliases
+--
+-- Say that username is renamed to login. No column has the last name that the rule has seen, so the
+-- column is found by its number, and `renaming` has `new.login AS username`. If a new column has
+-- taken that last name, the new column is found instead, and `is_in_doubt` notices its other
+-- number.
 CREATE OR REPLACE FUNCTION namestore_data.places() RETURNS TABLE (
     rule integer, tab oid, schema_name text, table_name text, columns text[],
     all_columns text[], attnums smallint[], renaming text
@@ -119,7 +141,9 @@ BEGIN
         RAISE insufficient_privilege USING
             MESSAGE = 'only the owner of the database or of the protected tables can unprotect a copy';
     END IF;
-    -- `protect --replaces` may have made it the original, also after this transaction's snapshot.
+    -- `protect --replaces` may have made this copy the original, also after this transaction's
+    -- snapshot. The lock waits for a running `protect`. If the snapshot is too old to see the new
+    -- settings, the insert fails with a serialization error.
     LOCK TABLE rules;
     INSERT INTO settings VALUES (true, 0, '', '', ARRAY[]::text[]) ON CONFLICT DO NOTHING;
     IF NOT is_copy() THEN

@@ -1,8 +1,21 @@
--- Finds out what migrations have done to the protected columns. A change needs a new VERSION in
--- schema.py.
+-- Finds out what migrations have done to the protected columns.
+--
+-- Only a superuser can create an event trigger, so namestore does not see a migration run. Instead,
+-- each *rule* (the row of a protected column in `rules`) stores what the catalogue looked like, in its
+-- columns seen_… and `seal`. Each sweep of an agent calls `follow`, which compares that with the present:
+--
+--   the migration                             found by          result
+--   renames users.username to login           `places`          harmless; the rule follows
+--   puts a new column in username's place     `is_in_doubt`     a gap, and no name is freed
+--   disables a trigger, attaches a partition  `seal`            a gap
+--   runs ALTER COLUMN TYPE … USING            `is_rewritten`    a gap until the rows are compared
+--
+-- A *gap* is a reason why rows and registry may differ. Agents report the result of `gaps`.
 --
 -- Invariant: `follow` accepts only a state without a `problem`, so a gap stays until `protect` runs.
 -- Only the gap of `is_rewritten` also ends when an agent has found that rows and names agree.
+--
+-- A change of this file's behaviour needs a new VERSION in schema.py.
 
 -- A table and all that inherit from it. pg_partition_tree would wait for their locks.
 CREATE OR REPLACE FUNCTION namestore_protect.tree(root oid) RETURNS SETOF oid LANGUAGE sql STABLE AS $$
@@ -11,7 +24,9 @@ CREATE OR REPLACE FUNCTION namestore_protect.tree(root oid) RETURNS SETOF oid LA
     SELECT tab FROM found
 $$;
 
--- Changes when a trigger of the rule is touched, even if that is undone later, or a partition is.
+-- A hash of a rule's triggers, on its table and all partitions. It has the xmin of each trigger's
+-- row in the catalogue, so it also changes if a trigger is disabled and enabled again between two
+-- sweeps.
 CREATE OR REPLACE FUNCTION namestore_protect.seal(rule integer, root oid) RETURNS text
 LANGUAGE sql STABLE AS $$
     SELECT digest(string_agg(concat_ws(' ', tab, found.oid, found.xmin), ',' ORDER BY tab, found.oid))
@@ -30,6 +45,7 @@ RETURNS text[] LANGUAGE sql STABLE AS $$
         ORDER BY c.oid)
 $$;
 
+-- The columns that could take the place of a rule's: all those of the table that it does not use.
 CREATE OR REPLACE FUNCTION namestore_protect.other_columns(root oid, numbers smallint[])
 RETURNS text[] LANGUAGE sql STABLE AS $$
     SELECT ARRAY(
@@ -49,24 +65,30 @@ RETURNS text[] LANGUAGE sql STABLE AS $$
          WHERE oid IN (SELECT tree(root)))]
 $$;
 
--- True if another table or column may have taken the place of a rule's. It has one of their former
--- names. Or it has appeared together with a rename, which may have been two: a to b, and b to old_b.
+-- True if a rule's table or column is gone, or another one may have taken its place. The triggers
+-- may then guard a column that the application no longer uses.
 CREATE OR REPLACE FUNCTION namestore_protect.is_in_doubt(number integer) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN (
+        -- A column is gone, or another column has its last name.
         SELECT attnums <> numbers
+            -- Another table has a name that the table has had.
             OR EXISTS (
                 SELECT FROM unnest(table_names) AS former
                 JOIN pg_namespace n ON nspname = (former ->> 0)::name
                 JOIN pg_class c ON relnamespace = n.oid AND relname = (former ->> 1)::name
                 WHERE c.oid <> rules.tab AND relkind IN ('r', 'p'))
+            -- Another column has a name that one of the columns has had.
             OR EXISTS (
                 SELECT FROM unnest(column_names) AS former
                 JOIN pg_attribute ON attrelid = rules.tab AND attname = (former ->> 1)::name
                 WHERE attnum <> numbers[(former -> 0)::integer])
+            -- The table was renamed, and a similar table has appeared. Between two sweeps, users
+            -- may have become accounts and then old_accounts, and the new table is now accounts.
             OR ARRAY[schema_name, table_name] <> seen_table AND NOT seen_other_tables @> other_tables(
                 rules.tab, ARRAY[schema_name, seen_table[1]], ARRAY[columns[1], seen_columns[1]])
+            -- The same for a column.
             OR all_columns <> seen_columns
                 AND NOT seen_other_columns @> other_columns(rules.tab, numbers)
         FROM rules JOIN places() ON rule = id WHERE id = number);
@@ -79,7 +101,7 @@ LANGUAGE sql STABLE AS $$
     FROM rules, storage(tab, numbers) AS stored WHERE id = number
 $$;
 
--- Like `problem`, but only those that no agent can end.
+-- Returns a problem of a rule that only `protect` or `unprotect` can end, and what to do; or NULL.
 CREATE OR REPLACE FUNCTION namestore_protect.lasting_problem(number integer) RETURNS text
 LANGUAGE sql STABLE AS $$
     SELECT CASE
@@ -116,7 +138,11 @@ LANGUAGE sql STABLE AS $$
         'repeat namestore-cli protect' END)
 $$;
 
--- Accepts plain renames and other harmless migrations. `protect` and each sweep call it.
+-- Brings the rules up to date with the catalogue. `protect` and each sweep call it.
+--
+-- The first statement marks each rule with a lasting problem as not complete, so that its gap stays
+-- even if the migration is undone. The second stores the present state of each rule without a
+-- problem, which accepts plain renames and other harmless migrations.
 CREATE OR REPLACE FUNCTION namestore_protect.follow() RETURNS void LANGUAGE sql SET jit = off AS $$
     UPDATE rules SET is_complete = false WHERE id IN (
         SELECT id FROM rules WHERE is_complete AND lasting_problem(id) IS NOT NULL
@@ -132,8 +158,10 @@ CREATE OR REPLACE FUNCTION namestore_protect.follow() RETURNS void LANGUAGE sql 
         FOR UPDATE OF rules SKIP LOCKED)
     UPDATE rules SET (seen_table, seen_columns, seen_other_tables, seen_other_columns, seen_storage)
             = (place, used, tables, others, stored),
-        -- A column that was swapped out, changed and swapped back looks like a longer varchar.
-        -- The delay lets the deployment end. A comparison that is under way becomes due anew.
+        -- A column's definition has changed. That is usually harmless, such as a longer varchar.
+        -- But it looks the same if the column was swapped out, changed and swapped back. So compare
+        -- the rows, after five minutes in which the deployment can end. Any new value also keeps a
+        -- comparison that is under way from counting.
         compare_at = CASE WHEN stored[1] <> seen_storage[1]
             THEN greatest(now(), least(compare_at, now() + interval '5 minutes')) ELSE compare_at END,
         table_names = ARRAY(SELECT unnest(table_names) UNION SELECT to_jsonb(place)),

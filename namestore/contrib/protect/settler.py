@@ -1,8 +1,30 @@
 """The agent's work on its own connection to the database: settling, sweeping, and finding gaps.
 
-Invariants: a claim is rolled back only if its transaction had ended before its id was found
-missing: on the server that has made it, or on the only server of its label. It is settled as
-committed only once a crash cannot undo that commit. An id is deleted only once it is settled.
+A transaction in the database eu inserts "alice". Its trigger inserts a claim's id into the table
+`namestore_claims`, and the agent claims user:alice. The name is now *pending*, until the agent
+*settles* the claim: it tells the registry whether the transaction has committed.
+
+1. The id contains the number of its transaction. The agent passes the id to `Settler.watch`.
+2. Every 50 ms, the agent asks PostgreSQL which of the watched transactions have ended.
+3. It then looks for their ids. An id that is in the table has committed, so Alice keeps her name.
+   An id that is missing has rolled back, so the name is free again.
+4. It settles the claims, and deletes the committed ids.
+
+An agent that is killed forgets what it watched. So a *sweep*, usually every 30 s, lists the open
+claims at the registry and the ids in the table, and watches them all. A sweep also looks for
+*gaps*, which are reasons why rows and registry may differ, such as a disabled trigger. And it
+reports to the registry, which keeps a record for each *label*, such as eu.
+
+The rest concerns failovers; skip it at first. A *server* is one run of a PostgreSQL that has the
+database, so a restart or a failover begins a new server. If a former primary keeps running, eu has
+two servers, and each lacks the other's newest ids. A missing id then proves nothing.
+
+Invariants:
+
+- A claim is rolled back only if its transaction had ended before its id was found missing: on the
+  server that has made the claim, or on the only server of its label.
+- A claim is settled as committed only once a crash cannot undo that commit.
+- An id is deleted only once its claim is settled. Otherwise, a sweep would roll that claim back.
 """
 
 from __future__ import annotations
@@ -45,7 +67,7 @@ _Connection = psycopg.AsyncConnection[Any]
 
 
 class AgentConnection:
-    """The connection. It connects again after an error.
+    """A connection to the protected database, which tasks use in turn. It heals after an error.
 
     Args:
         host: The only one of the URL's hosts that it may use. None: any of them.
@@ -54,7 +76,7 @@ class AgentConnection:
         settings: As the last transaction found them. None: the agent must not serve the database.
         copy: The settings, if the database is a restored dump, and so not served.
         is_reachable: False until the first transaction, and after one that lost the connection.
-        fingerprint: See `schema.FINGERPRINT`.
+        fingerprint: A hash of the server, the database and the role that it is connected to.
     """
 
     def __init__(self, url: str, host: Host | None = None) -> None:
@@ -70,7 +92,7 @@ class AgentConnection:
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[tuple[_Connection, Settings]]:
-        """Begins a transaction in the schema.
+        """Begins a transaction in namestore's schemas, and reads the settings anew.
 
         Raises:
             ConfigError: The database has no protected column, or is not to be served.
@@ -84,16 +106,16 @@ class AgentConnection:
                 yield connection, self.settings
                 await connection.execute("COMMIT")
             except BaseException as error:
-                if isinstance(error, ConfigError):
+                if isinstance(error, ConfigError):  # the connection works, and can be kept
                     self.settings = None
                     await connection.execute("ROLLBACK")
-                else:
+                else:  # after an error or a cancel, the connection's state is unknown
                     self.is_reachable = self._connection is not None and not self._connection.closed
                     await self.close()
                 raise
 
     def reconnect(self) -> None:
-        """Lets the next transaction follow the URL anew."""
+        """Makes the next transaction connect anew, because the URL may lead elsewhere by now."""
         self._must_reconnect = True
 
     async def close(self) -> None:
@@ -103,6 +125,7 @@ class AgentConnection:
             await connection.close()
 
     async def _begin(self) -> _Connection:
+        """Begins a transaction on the present connection if it works, or else on a new one."""
         begin = f"BEGIN; {schema.BEGIN_SAFELY}; SET LOCAL statement_timeout = '30s'"
         if self._connection is not None and not self._must_reconnect:
             with suppress(psycopg.OperationalError):  # the server may have restarted since
@@ -115,6 +138,11 @@ class AgentConnection:
         return self._connection
 
     async def _enter(self, connection: _Connection) -> Settings:
+        """Puts the schemas into the search path, and returns the settings; see schema.py.
+
+        It also sets `fingerprint` and `copy`, even if it then raises `ConfigError` because the
+        agent must not serve this database.
+        """
         self.copy = None
         query = f"SELECT {schema.FINGERPRINT}, * FROM ({schema.OWNERS}) AS owners"
         ((self.fingerprint, *owners),) = await rows_of(connection, query)
@@ -145,7 +173,7 @@ class Settler:
         failure: Why the last sweep, or settling since then, failed. Empty: neither did.
         record: The registry's answer to the last sweep. None: that sweep has failed.
         server: The identity of the server that it serves. Empty: it has not seen one yet.
-        rivalry: A sentence if the label has had another server since this one was first swept.
+        rivalry: A sentence if another server of the label is still in use. Otherwise empty.
         swept_at: When the last sweep succeeded, in seconds since 1970.
         settled: The numbers of claims that were `committed` and `rolled_back`.
     """
@@ -153,9 +181,10 @@ class Settler:
     def __init__(self, names: NameStore, database: AgentConnection, sweep_seconds: float) -> None:
         self._claims, self._database, self._sweep_seconds = names.claims, database, sweep_seconds
         self._names = names
-        self._open: defaultdict[int, set[str]] = defaultdict(set)  # the ids of each transaction
+        # The ids to settle, by the number of their transaction.
+        self._watched: defaultdict[int, set[str]] = defaultdict(set)
         self._has_work = asyncio.Event()
-        self._sweep_at = 0.0
+        self._sweep_at = 0.0  # when the next sweep is due
         self.gaps: list[str] = []
         self.record: Record | None = None
         self._has_swept = asyncio.Event()
@@ -168,15 +197,20 @@ class Settler:
     @property
     def unsettled(self) -> int:
         """The number of claims that wait for their transactions, or for their turn."""
-        return sum(map(len, self._open.values()))
+        return sum(map(len, self._watched.values()))
 
     def watch(self, server: str, claim_ids: Iterable[str], *, have_ended: bool = False) -> None:
-        """Settles claims when their transactions on a server have ended."""
-        if server != self.server:  # it has changed meanwhile, so a sweep must decide
+        """Has claims settled once their transactions have ended on `server`.
+
+        With `have_ended`, the caller knows that they have, so they wait for no transaction.
+        """
+        if server != self.server:
+            # After a failover, the numbers of the transactions mean nothing on the new server. Only
+            # a sweep can decide these claims.
             self.sweep_soon()
             return
         for claim_id in claim_ids:
-            self._open[_ENDED if have_ended else _transaction_of(claim_id)].add(claim_id)
+            self._watched[_ENDED if have_ended else _transaction_of(claim_id)].add(claim_id)
             self._has_work.set()
 
     def sweep_soon(self, seconds: float = _RETRY_SECONDS) -> None:
@@ -188,7 +222,7 @@ class Settler:
         settings = self._database.settings
         if settings is not None and settings.server != self.server:
             self.server, self._first_sweep = settings.server, None
-            self._open.clear()  # only the former server knows these transactions
+            self._watched.clear()  # only the former server knows these transactions
             self.sweep_soon(0)
 
     def note_other_server(self, server: str, place: str) -> None:
@@ -202,15 +236,15 @@ class Settler:
         await self._has_swept.wait()
 
     async def keep_settling(self) -> None:
-        """Runs until it is cancelled."""
+        """Settles every `_TICK_SECONDS` while any claim is watched, until it is cancelled."""
         while await self._has_work.wait():
             await asyncio.sleep(_TICK_SECONDS)
             await self.settle()
-            if not self._open:
+            if not self._watched:
                 self._has_work.clear()
 
     async def keep_sweeping(self) -> None:
-        """Runs until it is cancelled."""
+        """Sweeps regularly, and earlier after `sweep_soon`, until it is cancelled."""
         while True:
             self._sweep_at = time.monotonic() + self._sweep_seconds
             try:
@@ -220,41 +254,47 @@ class Settler:
                 self._failed(error)
                 if isinstance(error, WrongDatabase):  # by now, the URL may lead to the successor
                     self._database.reconnect()
-            self._has_swept.set()
+            self._has_swept.set()  # wakes those who wait in `next_sweep` now, and no later ones
             self._has_swept.clear()
-            while (left := self._sweep_at - time.monotonic()) > 0:  # noqa: ASYNC110  # it can move
-                await asyncio.sleep(min(left, _RETRY_SECONDS / 4))
+            # It sleeps in short steps, because `sweep_soon` can move the time.
+            while (seconds_left := self._sweep_at - time.monotonic()) > 0:  # noqa: ASYNC110
+                await asyncio.sleep(min(seconds_left, _RETRY_SECONDS / 4))
 
     async def settle(self) -> None:
         """Settles the claims whose transactions have ended. After an error, a sweep finds them."""
         try:
-            while self._open and await self._settle_some() == BATCH_REQUESTS_MAX:
-                pass
+            while self._watched and await self._settle_some() == BATCH_REQUESTS_MAX:
+                pass  # the batch was full, so more claims may be ready
         except (NamestoreError, psycopg.Error) as error:
-            self._open.clear()
+            self._watched.clear()
             self._failed(error)
 
     async def _settle_some(self) -> int:
+        """Settles one batch of the claims whose transactions have ended. Returns its size."""
         async with self._database.transaction() as (connection, settings):
             self.notice_server()
+            # This must come before the search for the ids. In the other order, a transaction could
+            # commit in between, and its claims would be rolled back.
             ended = await _values(
                 connection,
                 "SELECT xact FROM unnest(%s::bigint[]) AS xact WHERE xact = %s "
                 "OR pg_visible_in_snapshot(xact::text::xid8, pg_current_snapshot())",
-                list(self._open),
+                list(self._watched),
                 _ENDED,
             )
             # Small transactions first, so that sign-ups do not wait for a COPY.
-            groups = sorted((self._open[xact] for xact in ended), key=len)
-            part = set(islice(chain.from_iterable(groups), BATCH_REQUESTS_MAX))
-            if not part:
+            groups = sorted((self._watched[xact] for xact in ended), key=len)
+            batch = set(islice(chain.from_iterable(groups), BATCH_REQUESTS_MAX))
+            if not batch:
                 return 0
             query = "SELECT id FROM namestore_claims WHERE id = ANY (%s)"
-            # The application may commit without waiting for the disk. The lock is a write, so the
-            # commit of this transaction waits until all earlier ones are durable, too.
+            # The application may commit without waiting for the disk. If the agent settled such a
+            # deletion, a crash could bring the row back after its name was freed. Locking the ids
+            # is a write, so the commit of this transaction waits until all earlier ones are on
+            # disk.
             await connection.execute(COMMIT_SYNCHRONOUSLY)
-            committed = await _values(connection, f"{query} FOR KEY SHARE", list(part))
-        rolled_back = list(part.difference(committed))
+            committed = await _values(connection, f"{query} FOR KEY SHARE", list(batch))
+        rolled_back = list(batch.difference(committed))
         if committed or rolled_back:
             settled = await self._claims.settle(
                 settings.database,
@@ -262,94 +302,119 @@ class Settler:
                 rolled_back=rolled_back,
                 identity=settings.server,
             )
+            # For the metric, count only the claims that no other agent had settled.
             undone = len(set(settled).intersection(rolled_back))
             self.settled.update(committed=len(settled) - undone, rolled_back=undone)
         if committed:
             async with self._database.transaction() as (connection, _):
+                # Another agent may have locked the same ids. Any that remain go in a later sweep.
                 await connection.execute(
                     f"DELETE FROM namestore_claims WHERE id IN ({query} FOR UPDATE SKIP LOCKED)",
                     [committed],
                 )
         for xact in ended:
-            self._open[xact] -= part
-            if not self._open[xact]:
-                del self._open[xact]
-        return len(part)
+            self._watched[xact] -= batch
+            if not self._watched[xact]:
+                del self._watched[xact]
+        return len(batch)
 
     async def _sweep(self) -> Record | None:
+        """Looks for gaps, reports to the registry, and watches the claims that are still open.
+
+        Returns the registry's record of the label, or None if the database is not to be served.
+        """
         try:
             async with self._database.transaction() as (connection, settings):
-                await connection.execute("SELECT follow()")
+                await connection.execute("SELECT follow()")  # notices migrations
                 gaps = await _values(connection, "SELECT gaps()")
                 subscribing = await rows_of(
                     connection,
                     "SELECT tab::text, namespace, home FROM rules WHERE is_subscribed(tab)",
                 )
-                await connection.execute(
-                    "DELETE FROM changes WHERE ctid = ANY "
-                    "(ARRAY(SELECT ctid FROM changes LIMIT 1000000 FOR UPDATE SKIP LOCKED))"
-                )
-                await connection.execute(  # one row is enough to ask for a comparison
-                    "DELETE FROM arrivals WHERE (rule, xact) NOT IN "
-                    "(SELECT DISTINCT ON (rule) rule, xact FROM arrivals)"
-                )
-        except ConfigError as error:
-            self._report([error.message])
+                await _delete_leftovers(connection)
+        except ConfigError as error:  # such as a database that is not protected yet
+            self._set_gaps([error.message])
             self.failure = ""
             self.sweep_soon()
             return None
         for table, namespace, home in subscribing:
             if why := replication.problem(await self._names.get_namespace(namespace), home):
                 gaps.append(f"{table}: {why}")
-        self._report(gaps)
-        listed = await self._claims.list(settings.database)
-        async with self._database.transaction() as (connection, settings):
-            self.notice_server()
-            place = f"{connection.info.host}:{connection.info.port}, served"
-            committed = set(await _values(connection, "SELECT id FROM namestore_claims"))
-            namespaces = await _values(connection, "SELECT DISTINCT namespace FROM rules")
-            # Ids of another form belong to the fields, which have their own table and sweep.
-            ids = (each.claim_id for each in listed if each.claim_id not in committed)
-            if doubtful := [*filter(None, map(CLAIM_ID.fullmatch, ids))]:  # the query is a write
-                (newest,) = await _values(connection, "SELECT pg_current_xact_id()::text::bigint")
-        record = await self._report_sweep(settings, namespaces, place)
-        if record.is_closed:
-            self.sweep_soon()
-        self.watch(settings.server, committed, have_ended=True)
-        # Another server's open transactions are unknown here, and look as if they had ended. The
-        # claims were listed before the report, so its answer has the server of each claim.
-        if len(record.servers) == 1:
-            for found in doubtful:
-                # Its transaction ran in a predecessor, or was lost in a crash or a failover.
-                is_lost = found[1] != settings.identity or int(found[2]) > newest
-                self.watch(settings.server, [found[0]], have_ended=is_lost)
-        self._check_servers(record, settings.server)
+        self._set_gaps(gaps)
+        record = await self._report_and_watch_claims(settings.database)
         if self.failure:
             _log.info("sweeping works again")
         self.failure, self.swept_at = "", time.time()
         return record
 
+    async def _report_and_watch_claims(self, label: str) -> Record:
+        """Reports the sweep, and watches every claim that a killed agent may have left open.
+
+        A claim whose id is in the table has committed. Any other claim is *doubtful*: its
+        transaction may still run, may have rolled back, or may belong to another server.
+        """
+        listed = await self._claims.list(label)
+        async with self._database.transaction() as (connection, settings):
+            self.notice_server()
+            place = f"{connection.info.host}:{connection.info.port}, served"
+            committed = set(await _values(connection, "SELECT id FROM namestore_claims"))
+            namespaces = await _values(connection, "SELECT DISTINCT namespace FROM rules")
+            missing = [each.claim_id for each in listed if each.claim_id not in committed]
+            # Ids of another form belong to the fields, which have their own table and sweep.
+            doubtful = [claim_id for claim_id in missing if CLAIM_ID.fullmatch(claim_id)]
+            if doubtful:  # only then, because taking a transaction number writes to the database
+                (newest,) = await _values(connection, "SELECT pg_current_xact_id()::text::bigint")
+        record = await self._report_sweep(settings, namespaces, place)
+        if record.is_closed:  # it opens only after comparisons, and those start after a sweep
+            self.sweep_soon()
+        self.watch(settings.server, committed, have_ended=True)
+        # Another server's open transactions are unknown here, and look as if they had rolled back.
+        # So doubtful claims wait while there is another server. They were listed before the report,
+        # so its answer includes the server of each of them.
+        if len(record.servers) == 1:
+            for claim_id in doubtful:
+                # Two kinds of claim have no transaction here to wait for. One was made by the
+                # database that this one has replaced. The other has a number that this server has
+                # not reached, because a crash or a failover has lost its transaction.
+                is_inherited = _identity_in(claim_id) != settings.identity
+                is_lost = _transaction_of(claim_id) > newest
+                self.watch(settings.server, [claim_id], have_ended=is_inherited or is_lost)
+        self._note_rivals(record, settings.server)
+        return record
+
     async def _report_sweep(self, settings: Settings, namespaces: list[str], place: str) -> Record:
-        # A restored registry may lack some. Sending all could undo an `unprotect` of just now.
-        last = self.record
-        known = [each.name for each in last.namespaces if each.has_agent] if last else namespaces
+        """Tells the registry that a sweep has succeeded, and which servers the agent has seen.
+
+        `namespaces` are those of the protected columns. `place` says where the own server is.
+        """
+        # A restored registry may have forgotten a namespace, so send those that its last answer
+        # lacked. Sending all could bring back one that `unprotect` has removed just now.
+        forgotten = []
+        if self.record:
+            known = {each.name for each in self.record.namespaces if each.has_agent}
+            forgotten = [each for each in namespaces if each not in known]
         servers = {settings.server: _description(place)}
         for server, description in self._other_servers.items():
-            if database_in(server) == database_in(settings.server):  # else it was replaced since
+            # The database may have been replaced since that server was seen.
+            if database_in(server) == database_in(settings.server):
                 servers.setdefault(server, description)
         self._other_servers = {}
         return await self._names.databases.report(
             settings.database,
             settings.server,
             swept=True,
-            uses={each: () for each in namespaces if each not in known},
+            uses=dict.fromkeys(forgotten, ()),
             servers=servers,
             sweep_interval=self._sweep_seconds,
             gaps=len(self.gaps),
         )
 
-    def _check_servers(self, record: Record, own: str) -> None:
-        """The server from before a restart or a failover is no rival, unless it is seen again."""
+    def _note_rivals(self, record: Record, own: str) -> None:
+        """Sets `rivalry`, and logs it once, if another server than `own` is still in use.
+
+        After a restart or a failover, the record lists the former server for three more sweeps.
+        That is normal. So a server is a rival only if it was seen after the first sweep of `own`.
+        """
         self._first_sweep = self._first_sweep or record.last_sweep or record.create_time
         rivalry = ""
         for each in record.servers:
@@ -362,11 +427,12 @@ class Settler:
             _log.error("%s", rivalry)
         self.rivalry = rivalry
 
-    def _report(self, gaps: list[str]) -> None:
+    def _set_gaps(self, gaps: list[str]) -> None:
+        """Replaces `gaps`, and logs those that are new."""
         for gap in gaps:
             if gap in self.gaps:
                 continue
-            if gap == _UNPROTECTED and not self.swept_at:
+            if gap == _UNPROTECTED and not self.swept_at:  # agents start before `protect`
                 _log.info("waiting: %s", gap)
             else:
                 _log.error("gap: %s", gap)
@@ -385,6 +451,25 @@ class Settler:
 def _description(place: str) -> str:
     """Helps a person to find a server, also if all agents call theirs `localhost`."""
     return f"{place} by the agent on {socket.gethostname()}"[:DESCRIPTION_CHARS_MAX]
+
+
+async def _delete_leftovers(connection: _Connection) -> None:
+    """Deletes the rows that triggers have written, and that are no longer needed."""
+    # The triggers' queue. Only what ended transactions have left in it is visible here.
+    await connection.execute(
+        "DELETE FROM changes WHERE ctid = ANY "
+        "(ARRAY(SELECT ctid FROM changes LIMIT 1000000 FOR UPDATE SKIP LOCKED))"
+    )
+    # Replication asks for a comparison with these rows, and one row for each rule is enough.
+    await connection.execute(
+        "DELETE FROM arrivals WHERE (rule, xact) NOT IN "
+        "(SELECT DISTINCT ON (rule) rule, xact FROM arrivals)"
+    )
+
+
+def _identity_in(claim_id: str) -> str:
+    """Returns the identity of the database that has made a claim."""
+    return claim_id.partition(".")[0]
 
 
 def _transaction_of(claim_id: str) -> int:

@@ -1,8 +1,12 @@
 """A process beside the agent that ends the database's wait when the agent hangs.
 
 The kernel accepts connections even for a process that is stopped. From version 16, PostgreSQL then
-waits without a limit, because dblink ignores `connect_timeout`. So this process shares the agent's
-sockets. It runs as a script, and imports nothing of namestore.
+waits without a limit, because dblink ignores `connect_timeout`. A sign-up would hang instead of
+trying the next agent.
+
+So the agent starts this process, shares its listening sockets with it, and sends it a *beat* four
+times a second. When the beats stop, the watchdog accepts and closes new connections, and at last
+kills the agent. It runs as a script, and imports nothing of namestore.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ _KILL_SECONDS = 30.0
 async def keep_watched(listeners: Sequence[int]) -> None:
     """Runs the watchdog for the descriptors of listening sockets, until it is cancelled."""
     command = sys.executable, "-I", "-S", __file__, str(os.getpid()), *map(str, listeners)
-    while True:  # again, if something has killed it
+    while True:  # starts another watchdog if something has killed this one
         process = await asyncio.create_subprocess_exec(
             *command, stdin=asyncio.subprocess.PIPE, pass_fds=listeners, start_new_session=True
         )
@@ -42,7 +46,7 @@ async def keep_watched(listeners: Sequence[int]) -> None:
 
 
 def _watch(agent: int, *descriptors: int) -> None:
-    """Returns when the agent has ended."""
+    """The watchdog's loop, for the agent's process id and sockets. It ends with the agent."""
     listeners = [socket.socket(fileno=each) for each in descriptors]
     for listener in listeners:
         listener.setblocking(False)
@@ -50,11 +54,12 @@ def _watch(agent: int, *descriptors: int) -> None:
     while True:
         silence = time.monotonic() - heard
         if select.select([sys.stdin], [], [], 0.05)[0]:
-            if not os.read(sys.stdin.fileno(), 4096):
+            if not os.read(sys.stdin.fileno(), 4096):  # the agent's end of the pipe is closed
                 return
             heard = time.monotonic()
         elif silence > _KILL_SECONDS:
-            os.kill(agent, signal.SIGKILL)  # first, because a full log may be why it hangs
+            # Kill before logging: if the agent hangs because its log is full, so would this.
+            os.kill(agent, signal.SIGKILL)
             for listener in listeners:
                 listener.close()
             sys.exit(f"the agent did not run for {silence:.0f} s, so its watchdog has killed it")
