@@ -95,6 +95,17 @@ def test_a_repeated_batch_does_not_register_released_names(
     assert held == set()
 
 
+def test_a_batch_that_is_repeated_in_its_own_log_entry_does_not_register_released_names(
+    registry: RegistryDriver,
+) -> None:
+    """A large batch looks for its ids with a scan, which sees only earlier entries."""
+    names = [f"user:{number}" for number in range(SCAN_MIN)]
+    batch = register_each("r", *names)
+    releases = [release(f"s{name}", name) for name in names]
+    first, *_, repeated = registry.apply(batch, *releases, batch)
+    assert (repeated, registry.names()) == (first, set())
+
+
 class LaterWanted(RequestedName, frozen=True):
     """A request of a later release."""
 

@@ -1,0 +1,72 @@
+"""A name that reconciling has released, or taken from a database, may still have a row."""
+
+from __future__ import annotations
+
+import pytest
+
+from namestore.policy import KeyKind, Policy
+from namestore.server.core.commands import Candidate, Claim, Judgement, Release, Settle, Update
+from tests.support.lives import Life
+
+
+def claim(life: Life, claim_id: str, database: str, owner: str, *follows: str) -> str:
+    """Claims user:a for a new row, and returns the verdict."""
+    command = Claim(claim_id, database, owner, (Candidate("user:a"),), follows=follows)
+    return life.decide(command).verdict.name
+
+
+def commit(life: Life, claim_id: str, database: str) -> None:
+    assert life.decide(Settle(((claim_id, True),), database)).verdict.name == "SETTLED"
+
+
+def released_by_protect() -> Life:
+    """Returns a registry in which `protect` has found no row for Ann's user:a in eu."""
+    life = Life()
+    life.take("user:a")
+    release = Release(**life.spelled("user:a"), reconciling=True, database="eu", identity="db/1")
+    assert life.decide(release).verdict.name == "RELEASED"
+    return life
+
+
+def test_a_rename_leaves_the_quarantine_with_the_old_name() -> None:
+    life = released_by_protect()
+    life.take("user:a")
+    life.rename("user:a", "user:b")
+    life.let_go("user:b")
+    assert (life.take("user:a", "bob"), life.take("user:b", "bob")) == ("HELD_BACK", "GRANTED")
+
+
+def test_a_release_by_another_program_ends_the_exemption_of_a_protected_database() -> None:
+    life = released_by_protect()
+    life.take("user:a")
+    life.decide(Release(**life.spelled("user:a"), reconciling=True))
+    assert claim(life, "1", "eu", "bob") == "HELD_BACK"
+
+
+@pytest.mark.parametrize(("database", "verdict"), (("eu", "CLAIMED"), ("us", "TAKEN")))
+def test_only_the_exempt_database_passes_a_quarantined_name_from_row_to_row(
+    database: str, verdict: str
+) -> None:
+    life = released_by_protect()
+    life.take("user:a")
+    life.decide(Claim("deletion", database, "ann", old_name="user:a"))
+    assert claim(life, "sign-up", database, "bob", "deletion") == verdict
+
+
+def test_an_overlooked_row_keeps_its_look_alikes_out_after_the_other_row_is_respelled() -> None:
+    """Ian looks like lan. Its other spelling, ian, does not."""
+    life = Life(Policy(look_alikes=True))
+
+    def spelled(claim_id: str, owner: str, name: str, looks_like: str, old_name: str = "") -> str:
+        judgement = Judgement(1, ((int(KeyKind.LOOKS), looks_like),))
+        candidate = Candidate(name.lower(), name, (judgement,))
+        command = Claim(claim_id, "eu", owner, (candidate,), old_name, policy_version=1)
+        return life.decide(command).verdict.name
+
+    spelled("sign-up", "ann", "user:Ian", "lan")
+    commit(life, "sign-up", "eu")
+    life.decide(Update(**life.spelled("user:ian"), database="eu", moving_from="us"))
+    life.decide(Update(**life.spelled("user:ian"), database="eu"))  # it finds no row in us
+    spelled("spelling", "ann", "user:iaN", "ian", old_name="user:ian")
+    commit(life, "spelling", "eu")
+    assert spelled("imitation", "bob", "user:Lan", "lan") == "CONFUSABLE"
