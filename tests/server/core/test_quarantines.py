@@ -11,7 +11,9 @@ from tests.support.lives import Life
 
 def claim(life: Life, claim_id: str, database: str, owner: str, *follows: str) -> str:
     """Claims user:a for a new row, and returns the verdict."""
-    command = Claim(claim_id, database, owner, (Candidate("user:a"),), follows=follows)
+    command = Claim(
+        claim_id, database, owner, (Candidate("user:a"),), follows=follows, identity="db"
+    )
     return life.decide(command).verdict.name
 
 
@@ -49,7 +51,7 @@ def test_only_the_exempt_database_passes_a_quarantined_name_from_row_to_row(
 ) -> None:
     life = released_by_protect()
     life.take("user:a")
-    life.decide(Claim("deletion", database, "ann", old_name="user:a"))
+    life.decide(Claim("deletion", database, "ann", old_name="user:a", identity="db"))
     assert claim(life, "sign-up", database, "bob", "deletion") == verdict
 
 
