@@ -85,6 +85,20 @@ def test_an_open_sign_up_keeps_its_names_and_its_key(site: Site) -> None:
     site.assert_has(alice="1")
 
 
+def test_a_failed_commit_does_not_take_another_document_for_its_own(site: Site) -> None:
+    async def lose_the_key(commit: Any) -> None:
+        if site.documents():  # the second commit is that of the test for a lock
+            return await commit()
+        (transaction,) = commit.args
+        transaction.abort_transaction()
+        site.open().create({"_id": "1", "username": "bob"})
+        raise ConnectionError("no answer")
+
+    with site.around("commit", lose_the_key), pytest.raises(ConnectionError):
+        site.users.create({"_id": "1", **ALICE})
+    site.assert_has(bob="1")
+
+
 def test_a_sweep_finds_a_sign_up_that_commits_just_before_it_takes_the_lock(site: Site) -> None:
     sweeper, swept = Site(site.names, lambda: site.raw), []
 
