@@ -301,13 +301,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       // null must remove that value, although there is no name before or after.
       const hasOtherValue = old === null && before[path];
       if (!generates && field.nameIn(after) === old && !hasOtherValue) return [];
-      const localPart = field.localPartIn(after);
-      if (localPart === null && !generates) return [{ field, old, candidates: [] }];
-      const [prefix, slug] = [field.prefixIn(after), localPart ?? ""];
-      if (!isSlug || isChosen(slug)) return [{ field, old, candidates: [prefix + slug] }];
-      const words = wordsOf(field.titleIn(after), field.slugify);
-      const search = new SlugSearch({ prefix, slug, words, short: true }, "both");
-      return [{ field, old, candidates: search.names, search }];
+      return [fieldChange(field, old, after, generates)];
     });
     return { changes, scopesAndTitles };
   }
@@ -336,6 +330,23 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     }
     return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
   }
+}
+
+/** Returns the change that gives up `old`, and asks for the field's value in `after`, if any. */
+function fieldChange(
+  field: NameField,
+  old: string | null,
+  after: Document,
+  generates: boolean,
+): FieldChange {
+  const localPart = field.localPartIn(after) ?? "";
+  if (!localPart && !generates) return { field, old, candidates: [] };
+  const prefix = field.prefixIn(after);
+  if (!field.isSlug || isChosen(localPart)) return { field, old, candidates: [prefix + localPart] };
+  // An empty slug is generated, and a whole SHA is replaced if it is taken.
+  const words = wordsOf(field.titleIn(after), field.slugify);
+  const search = new SlugSearch({ prefix, slug: localPart, words, short: true }, "both");
+  return { field, old, candidates: search.names, search };
 }
 
 /** Refuses unknown options, and a value such as "false", which would count as true. */

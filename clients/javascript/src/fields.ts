@@ -1,4 +1,13 @@
-/** The fields with names: how they are configured, and how their values become names. */
+/**
+ * The fields with names: how they are configured, and how their values become names.
+ *
+ * The document { tenant: "acme", url: { path: "prices" } } can have the name page:acme/prices:
+ *
+ * - "url.path" is the field's *path*, and "page" is its *namespace*.
+ * - The field's value, "prices", is called the *local part* here.
+ * - "tenant" is the field's *scope*, if it has one. Another tenant can have a page "prices", too.
+ * - If the field is a slug, its *title* is the field from which an empty slug is generated.
+ */
 
 import { ConfigError, InvalidRequest } from "./errors.js";
 import { textOf } from "./keys.js";
@@ -6,6 +15,7 @@ import type { Document } from "./store.js";
 import { checkKeys } from "./transport.js";
 
 const NAMESPACE = /^[a-z][a-z0-9-]{0,31}$/;
+// A later part that begins with a digit could be a position in a list, as in "emails.0".
 const PATH = /^(?!namestore_)[^.$]+(\.[^.$\d][^.$]*)*$/;
 
 /** A field whose names are unique only among the documents with the same value in `scope`. */
@@ -69,7 +79,7 @@ export class NameField {
     this.scope = scope;
     this.title = populateFrom;
     this.slugify = slugify;
-    this.isSlug = "populateFrom" in options;
+    this.isSlug = "populateFrom" in options; // `slug` always sets it, even if to undefined
   }
 
   /** The dotted paths of the name, and of its scope and its title. */
@@ -92,7 +102,7 @@ export class NameField {
       : `${this.namespace}:${scope}${localPart}`;
   }
 
-  /** Returns what precedes the local part. Throws `InvalidRequest` for an invalid scope. */
+  /** Returns a name's start, such as "page:acme/". Throws `InvalidRequest` for a bad scope. */
   prefixIn(values: Document): string {
     const scope = this.#scopeIn(values);
     if (scope !== undefined) return `${this.namespace}:${scope}`;
@@ -123,16 +133,29 @@ export class NameField {
     if (values[field]) this.prefixIn(values);
   }
 
-  /** See "Names within a scope" in docs/policies.md. Undefined: the value cannot be a scope. */
+  /**
+   * Returns the scope as a name has it, such as "acme/", or "" if the field has no scope.
+   *
+   * Undefined means that the value, such as a list, cannot be a scope. "Names within a scope" in
+   * docs/policies.md has the rule for escaping.
+   */
   #scopeIn(values: Document): string | undefined {
     if (!this.scope) return "";
     const value = values[this.scope] ?? "";
+    // Without its type: "int:17" is "17", as in an SQL table.
     const text = typeof value === "string" ? value : textOf(value)?.split(":")[1];
-    return text === undefined ? text : `${text.replace(/[%/]/g, encodeURIComponent) || "%"}/`;
+    if (text === undefined) return undefined;
+    const escaped = text.replace(/[%/]/g, encodeURIComponent);
+    return `${escaped || "%"}/`;
   }
 }
 
-/** Returns the value at a dotted path, or the list or other container that is in the way. */
+/**
+ * Returns the value at a dotted path, or the list or other container that is in the way.
+ *
+ * For "local.email" in { local: [{ email }] }, it returns the list, which callers then refuse.
+ * Undefined would hide that a query for "local.email" finds an address there.
+ */
 export function valueAt(document: Document, path: string): unknown {
   let value: unknown = document;
   for (const part of path.split(".")) {
@@ -152,7 +175,7 @@ export function withValue(document: Document, path: string, value: unknown): Doc
   return { ...document, [first]: withValue(isPlain(old) ? old : {}, rest.join("."), value) };
 }
 
-/** Returns false for objects whose fields are not their own properties. */
+/** Returns whether a value is an object with its fields as properties, unlike Mongoose's. */
 export function isPlain(value: unknown): value is Document {
   const isObject = Object.prototype.toString.call(value) === "[object Object]";
   return isObject && typeof Object(value).toObject !== "function";
@@ -162,6 +185,7 @@ export function matches(value: unknown, pattern: RegExp): boolean {
   return typeof value === "string" && pattern.test(value);
 }
 
+/** Throws `ConfigError` unless a condition holds. Its message is "<field> must be <what>". */
 export function need(condition: unknown, field: string, what: string): void {
   if (!condition) throw new ConfigError(`${field} must be ${what}`, { field });
 }

@@ -1,4 +1,12 @@
-"""The fields with names: how they are configured, and how their values become names."""
+"""The fields with names: how they are configured, and how their values become names.
+
+The document {"tenant": "acme", "url": {"path": "prices"}} can have the name page:acme/prices:
+
+- "url.path" is the field's *path*, and "page" is its *namespace*.
+- The field's value, "prices", is called the *local part* here.
+- "tenant" is the field's *scope*, if it has one. Another tenant can have a page "prices", too.
+- If the field is a slug, its *title* is the field from which an empty slug is generated.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +22,7 @@ from namestore.contrib._claims._rows import SLUG_CHARS_MIN, local_part_of, slug_
 from namestore.contrib.documents._store import Document
 from namestore.errors import ConfigError, InvalidRequest
 
+# A later part that begins with a digit could be a position in a list, as in "emails.0".
 _PATH = re.compile(r"(?!namestore_)[^.$]+(\.[^.$0-9][^.$]*)*")
 
 
@@ -56,7 +65,10 @@ class Slug:
 
 
 class NameField:
-    """One field with a name. Its methods take the values of a document by their dotted paths."""
+    """One field with a name. Its methods take the values of a document by their dotted paths.
+
+    `spell` is the store's function from a value to its text, such as "int:17" for 17.
+    """
 
     def __init__(
         self, path: str, given: str | Scoped | Slug, spell: Callable[[object], str | None]
@@ -86,14 +98,14 @@ class NameField:
         return value if isinstance(value, str) and value else None
 
     def name_in(self, values: Document) -> str | None:
-        """Returns the name as the registry has it."""
+        """Returns the name as the registry has it. None: it has none, or a bad scope."""
         local_part, scope = self.local_part_in(values), self._scope_in(values)
-        return (
-            None if local_part is None or scope is None else f"{self.namespace}:{scope}{local_part}"
-        )
+        if local_part is None or scope is None:
+            return None
+        return f"{self.namespace}:{scope}{local_part}"
 
     def prefix_in(self, values: Document) -> str:
-        """Returns what precedes the local part. Raises `InvalidRequest` for a bad scope."""
+        """Returns a name's start, such as "page:acme/". Raises `InvalidRequest` for a bad scope."""
         if (scope := self._scope_in(values)) is None:
             raise InvalidRequest(
                 f"{self.scope} must be a str, a whole number, an ObjectId, a UUID or None",
@@ -139,17 +151,27 @@ class NameField:
         return "" if title is None else str(title)
 
     def _scope_in(self, values: Document) -> str | None:
-        """See "Names within a scope" in docs/policies.md. None: the value cannot be a scope."""
+        """Returns the scope as a name has it, such as "acme/", or "" if the field has no scope.
+
+        None means that the value, such as a list, cannot be a scope. "Names within a scope" in
+        docs/policies.md has the rule for escaping.
+        """
         if self.scope is None:
             return ""
         if isinstance(value := values.get(self.scope), str | None):
             return local_part_of("", [value])
-        text = self._spell(value)
-        return text and local_part_of("", [text.partition(":")[2]])
+        if (text := self._spell(value)) is None:
+            return None
+        without_type = text.partition(":")[2]  # "int:17" is "17", as in an SQL table
+        return local_part_of("", [without_type])
 
 
 def value_at(document: Document, path: str) -> Any:
-    """Returns the value at a dotted path, or the list or other object that is in the way."""
+    """Returns the value at a dotted path, or the list or other object that is in the way.
+
+    For "local.email" in {"local": [{"email": ...}]}, it returns the list, which callers then
+    refuse. None would hide that a query for "local.email" finds an address there.
+    """
     value: Any = document
     for part in path.split("."):
         if not isinstance(value, Mapping):
