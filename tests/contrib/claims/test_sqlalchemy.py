@@ -244,6 +244,19 @@ def test_a_change_starts_from_the_row_and_not_from_a_stale_object(
     assert settled(session, names) == ["cem"]
 
 
+def test_a_rename_is_claimed_in_the_scope_of_the_row_and_not_of_a_stale_object(
+    session: Session, names: MemoryStore
+) -> None:
+    session.expire_on_commit = False
+    stale = saved(session, Folder(city="rome", path="maps"))
+    with Session(session.get_bind()) as other:
+        other.get_one(Folder, stale.id).city = "oslo"
+        other.commit()
+    stale.path = "plans"
+    session.commit()
+    assert [each.name for each in names.list()] == ["folder:oslo/plans"]
+
+
 def test_a_slug_is_cut_again_for_a_policy_that_is_shorter_than_the_column(
     session: Session, names: MemoryStore
 ) -> None:

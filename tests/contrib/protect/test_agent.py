@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import json
 import signal
@@ -19,9 +20,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from sqlalchemy import NullPool, create_engine
 
-from namestore import NameStore
+from namestore import NameStore, aio
 from namestore.contrib.protect.agent import METRICS, STRANGERS_MAX
+from namestore.contrib.protect.settler import AgentConnection, Settler
 from namestore.contrib.sqlalchemy import attach
+from namestore.errors import Unavailable
 from namestore.localcluster._process import HOST
 from namestore.server.config import CallersConfig, TokenConfig
 from tests.support.certificates import Authority
@@ -283,6 +286,37 @@ def test_a_stopping_agent_answers_and_settles(
         assert agent.process is not None
         assert agent.process.wait(60) == 0
     assert names.lookup(f"{t}:a")
+
+
+def test_a_committed_row_keeps_its_name_if_settling_fails(
+    names: NameStore, new_site: Callable[..., Site], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If its id were deleted by then, the next sweep would roll the claim back."""
+    (site := new_site()).start_agents()
+    t = new_table(site)
+    site.run(f"BEGIN; INSERT INTO {t} (name) VALUES ('ann')")
+    site.agents[0].kill()  # this test settles in its place
+    site.run("COMMIT")
+    claim_ids = [each.claim_id for each in names.claims.list(site.name)]
+
+    async def unavailable(*_: object, **__: object) -> None:
+        raise Unavailable("no leader")
+
+    async def settle_in_an_outage() -> str:
+        async with aio.NameStore(site.endpoints) as client:
+            monkeypatch.setattr(type(client.claims), "settle", unavailable)
+            database = AgentConnection(site.url)
+            settler = Settler(client, database, sweep_seconds=30)
+            async with database.transaction():
+                settler.notice_server()
+            settler.watch(settler.server, claim_ids, have_ended=True)
+            await settler.settle()
+            await database.close()
+            return settler.failure
+
+    assert "no leader" in asyncio.run(settle_in_an_outage())
+    site.start_agents()
+    assert_agree(names, t, site)
 
 
 def test_the_sweep_of_the_fields_leaves_the_triggers_claims_alone(
