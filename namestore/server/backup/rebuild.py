@@ -32,7 +32,7 @@ from namestore.server.core.commands import (
     decode_entry,
     encode_command,
     register,
-    rows,
+    requested_names,
 )
 from namestore.server.core.errors import DiskDamaged
 from namestore.server.core.integrity import Row
@@ -162,7 +162,7 @@ class RebuiltState:
 def _parts(command: Command) -> Sequence[Command]:
     """Splits a command with many names into one command per name, if they are independent."""
     if isinstance(command, Register) and command.mode is Mode.INDEPENDENT:
-        return [register([row]) for row in rows(command)]
+        return [register([row]) for row in requested_names(command)]
     if isinstance(command, Repair) and isinstance(inner := command.command, Register):
         return [Repair(part) for part in _parts(inner) if isinstance(part, Register)]
     if isinstance(command, Expire):

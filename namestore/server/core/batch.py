@@ -1,7 +1,13 @@
 """Grants the names of a register command together, as far as they cannot conflict.
 
-Most names are new: the state has nothing under them or their unique keys. They need none of the
-rules in `conflicts`, which decide only the other, doubtful names.
+This is the hot path. A command has up to 1,000 names, and most are new: the state has nothing under
+them, or under the *unique keys* by which a policy finds look-alikes. Such names need none of the
+rules in `conflicts`. So this module reads their keys in a few calls, and builds their records
+column by column, with loops that run in C.
+
+All other names are *doubtful*, and `register` decides them one by one. A doubtful name may still be
+granted. Names get their revisions in the order of the command, so it is cut into *runs* of
+positions. If only c is doubtful among a, b, c, d and e, the runs are (a, b), (c) and (d, e).
 
 Invariant: granting a run of names stores the same bytes, and gives the same outcomes, as deciding
 them one by one.
@@ -16,8 +22,15 @@ from itertools import compress, count, cycle, pairwise, repeat, starmap
 from typing import Any
 
 from namestore.server.core import keys
-from namestore.server.core.commands import PERMANENT, Register, RequestedName, columns, picked, rows
-from namestore.server.core.idempotency import are_new, asked_by
+from namestore.server.core.commands import (
+    PERMANENT,
+    Register,
+    RequestedName,
+    columns,
+    requested_names,
+    subset,
+)
+from namestore.server.core.idempotency import are_new, fingerprint_of_request
 from namestore.server.core.keys import namespace_of
 from namestore.server.core.lifecycle import (
     checked_keys,
@@ -29,6 +42,7 @@ from namestore.server.core.lifecycle import (
 from namestore.server.core.transaction import Transaction
 from namestore.server.core.values import Outcome, Record, UniqueKey, Verdict, encode
 
+# An endless column for each field of `Record` that has a default. Those fields come last.
 _RECORD_DEFAULTS = {
     field: repeat(default)
     for field, default in zip(
@@ -47,23 +61,25 @@ class Batch:
         self._txn = txn
         self._command = command
         self._name_keys = keys.name_keys(command.names)
-        self._doubtful: set[int] = set()
+        self._doubtful: set[int] = set()  # positions in the command
         self._doubt_used(self._name_keys, range(len(command.names)))
         # The unique keys of each name; None if it was checked under an outdated policy.
-        self._own_keys: Sequence[tuple[UniqueKey, ...] | None] = [()] * len(command.names)
-        # The keys of the state for all unique keys, and the position of the name of each.
+        self._unique_keys: Sequence[tuple[UniqueKey, ...] | None] = [()] * len(command.names)
+        # The state's key for each of these unique keys, and the position of its name.
         self._index: list[bytes] = []
-        self._index_places: list[int] = []
+        self._index_positions: list[int] = []
         if txn.namespace_count:
             self._apply_policies()
         if txn.may_hold_back:
             self._doubt_used(keys.held_back_keys(command.names), range(len(command.names)))
-        if command.adopted:  # a second reconciling finds every name
-            txn.prefetch(self._name_keys[place] for place in sorted(self._doubtful))
+        if command.adopted:
+            # When a table is adopted a second time, every name is held and so doubtful. Read their
+            # records in one call, and not one by one.
+            txn.prefetch(self._name_keys[position] for position in sorted(self._doubtful))
 
     def runs(self) -> Iterator[range]:
         """Divides the positions of the names, so that each doubtful name is a run of its own."""
-        after = [place + 1 for place in self._doubtful]
+        after = [position + 1 for position in self._doubtful]
         cuts = {0, len(self._command.names), *self._doubtful, *after}
         return starmap(range, pairwise(sorted(cuts)))
 
@@ -75,11 +91,11 @@ class Batch:
         """
         if not self._doubtful.isdisjoint(run):
             return []
-        txn, command = self._txn, picked(self._command, run)
+        txn, command = self._txn, subset(self._command, run)
         namespaces = keys.count_by_namespace(command.names)
         if not are_new(txn, command) or self._exceeds_limits(command, namespaces):
             return []
-        first = txn.revision + 1
+        first_revision = txn.revision + 1
         records = self._records(command, run, namespaces)
         encoded = list(map(encode, records))
         txn.put_many(self._name_keys[run.start : run.stop], encoded)
@@ -88,43 +104,53 @@ class Batch:
         enter_indexes(txn, records)
         for namespace, added in namespaces.items():
             txn.count_names(namespace, added)
-        return list(map(Outcome, repeat(Verdict.GRANTED), count(first), records))
+        return list(map(Outcome, repeat(Verdict.GRANTED), count(first_revision), records))
 
     # -- doubts ----------------------------------------------------------------------------------
 
     def _apply_policies(self) -> None:
         """Finds the unique keys of the names, and doubts those that a policy may refuse."""
+        # The command has judgements for each name, or once for all: `cycle` serves both cases.
         names, judgements = self._command.names, self._command.judgements or ((),)
         counts = keys.count_by_namespace(names)
+        # The namespace of each name. Usually all have the same, and no name need be split.
         namespaces = [*counts] * len(names) if len(counts) == 1 else [*map(namespace_of, names)]
-        versions = {each: self._txn.namespace(each).versions for each in counts}
-        self._own_keys = list(
-            map(checked_keys, map(versions.__getitem__, namespaces), cycle(judgements))
-        )
-        for place, own, judged in zip(count(), self._own_keys, cycle(judgements)):
-            if own is None or (judged and judged[0].is_refused):
-                self._doubtful.add(place)
-            for kind, key in own or ():
-                self._index.append(keys.unique_key(kind, namespaces[place], key))
-                self._index_places.append(place)
-        self._doubt_used(self._index, self._index_places)
+        versions = {namespace: self._txn.namespace(namespace).versions for namespace in counts}
+        versions_of_names = map(versions.__getitem__, namespaces)
+        self._unique_keys = list(map(checked_keys, versions_of_names, cycle(judgements)))
+        for position, unique_keys, judged in zip(count(), self._unique_keys, cycle(judgements)):
+            # Checked under an outdated policy, or allowed only for the row that had the name last.
+            if unique_keys is None or (judged and judged[0].is_refused):
+                self._doubtful.add(position)
+            for kind, key in unique_keys or ():
+                self._index.append(keys.unique_key(kind, namespaces[position], key))
+                self._index_positions.append(position)
+        self._doubt_used(self._index, self._index_positions)
 
-    def _doubt_used(self, wanted: Sequence[bytes], places: Sequence[int]) -> None:
-        """Doubts the names whose key has a value, or occurs twice. `places` are their positions."""
-        values = self._txn.get_many(wanted)
+    def _doubt_used(self, state_keys: Sequence[bytes], positions: Sequence[int]) -> None:
+        """Doubts each name whose key has a value in the state, or is the key of another name too.
+
+        `state_keys[i]` belongs to the name at `positions[i]`.
+        """
+        values = self._txn.get_many(state_keys)
         if values.count(None) < len(values):
-            self._doubtful.update(compress(places, [value is not None for value in values]))
-        if len(set(wanted)) < len(wanted):
-            uses = Counter(wanted)
-            self._doubtful.update(compress(places, [uses[key] > 1 for key in wanted]))
+            self._doubtful.update(compress(positions, [value is not None for value in values]))
+        if len(set(state_keys)) < len(state_keys):
+            uses = Counter(state_keys)
+            self._doubtful.update(compress(positions, [uses[key] > 1 for key in state_keys]))
 
     def _exceeds_limits(self, command: Register, namespaces: dict[str, int]) -> bool:
+        """Whether granting all names would take a namespace or an owner beyond a policy's limit.
+
+        `namespaces` has the number of names for each. The checks ask whether the last name still
+        fits after the `added - 1` others. Of a name they read only the namespace, as in "user:".
+        """
         txn = self._txn
         if not txn.namespace_count:
             return False
-        if any(is_full(txn, f"{each}:", added - 1) for each, added in namespaces.items()):
+        if any(is_full(txn, f"{namespace}:", added - 1) for namespace, added in namespaces.items()):
             return True
-        if not any(txn.namespace(each).limits_owners for each in namespaces):
+        if not any(txn.namespace(namespace).limits_owners for namespace in namespaces):
             return False
         owners = Counter(zip(map(namespace_of, command.names), cycle(command.owners)))
         txn.prefetch(starmap(keys.owner_count_key, owners))
@@ -136,41 +162,45 @@ class Batch:
     # -- granting --------------------------------------------------------------------------------
 
     def _records(self, command: Register, run: range, namespaces: Iterable[str]) -> list[Record]:
-        """Creates the records of a run, column by column. `command` has only its names."""
+        """Creates the records of a run, column by column. `command` has only its names.
+
+        Each field of `Record` gets one iterable, with a value for each name.
+        """
         txn = self._txn
-        spaces = {each: txn.namespace_of(f"{each}:") for each in namespaces}
+        policies = {namespace: txn.namespace_of(f"{namespace}:") for namespace in namespaces}
         fields: dict[str, Iterable[Any]] = {
             **_RECORD_DEFAULTS,
             **dict(zip(RequestedName.__struct_fields__, columns(command), strict=True)),
             "create_revision": count(txn.revision + 1),
             "mod_revision": count(txn.revision + 1),
             "create_time_ms": repeat(txn.time_ms),
-            "keys": self._own_keys[run.start : run.stop],
+            "keys": self._unique_keys[run.start : run.stop],
         }
-        if counted := {each for each, space in spaces.items() if space.limits_owners}:
-            fields["counts_for_owner"] = _are_in(command.names, counted, spaces)
-        if indexed := {each for each, space in spaces.items() if space.indexes_owners}:
-            fields["indexed_by_owner"] = _are_in(command.names, indexed, spaces)
-        if command.ttls_ms:
-            many = list(rows(command))
+        if counted := {each for each in policies if policies[each].limits_owners}:
+            fields["counts_for_owner"] = _are_in(command.names, counted, policies)
+        if indexed := {each for each in policies if policies[each].indexes_owners}:
+            fields["indexed_by_owner"] = _are_in(command.names, indexed, policies)
+        if command.ttls_ms:  # some names are reservations; see `idempotency.granted_record`
+            requests = list(requested_names(command))
             fields["expire_time_ms"] = fields["granted_until_ms"] = [
-                expiry_ms(txn, spaces[namespace_of(each.name)], each.ttl_ms) for each in many
+                expiry_ms(txn, policies[namespace_of(each.name)], each.ttl_ms) for each in requests
             ]
             fields["fingerprint"] = [
-                b"" if each.ttl_ms == PERMANENT else asked_by(each) for each in many
+                b"" if each.ttl_ms == PERMANENT else fingerprint_of_request(each)
+                for each in requests
             ]
         return list(map(Record, *[fields[field] for field in Record.__struct_fields__]))
 
     def _index_keys(self, run: range) -> None:
         """Makes the unique keys of a run lead to their names. No other name has them."""
-        places, names = self._index_places, self._command.names
-        start, stop = bisect_left(places, run.start), bisect_left(places, run.stop)
-        holders = [names[place].encode() for place in places[start:stop]]
+        positions, names = self._index_positions, self._command.names
+        start, stop = bisect_left(positions, run.start), bisect_left(positions, run.stop)
+        holders = [names[position].encode() for position in positions[start:stop]]
         self._txn.put_many(self._index[start:stop], holders)
 
 
-def _are_in(names: Sequence[str], some: set[str], every: Collection[str]) -> Iterable[bool]:
-    """Whether each name is in `some` of the namespaces. `every` has those of all names."""
-    if len(some) == len(every):
+def _are_in(names: Sequence[str], chosen: set[str], namespaces: Collection[str]) -> Iterable[bool]:
+    """Whether each name is in a `chosen` namespace. `namespaces` has those of all the names."""
+    if len(chosen) == len(namespaces):
         return repeat(True)
-    return [namespace_of(name) in some for name in names]
+    return [namespace_of(name) in chosen for name in names]

@@ -107,12 +107,12 @@ def ids_of(command: Command) -> list[ScopedId]:
     return [id_of(command)]
 
 
-def asked_by(request: RequestedName) -> bytes:
+def fingerprint_of_request(request: RequestedName) -> bytes:
     """The fingerprint of the request for one name of a register.
 
     It leaves out what can differ between attempts. To save space, a permanent name's record does
-    not store the result: `asked_for` rebuilds the request from the record. So each field that a
-    record lacks must be reset here, except `ttl_ms`.
+    not store the result: `fingerprint_of_record` rebuilds the request from the record. So each
+    field that a record lacks must be reset here, except `ttl_ms`.
     """
     return _hash(
         replace(
@@ -129,7 +129,7 @@ def asked_by(request: RequestedName) -> bytes:
     )
 
 
-def asked_for(record: Record) -> bytes:
+def fingerprint_of_record(record: Record) -> bytes:
     """The fingerprint of the request that created this holding.
 
     The record stores it only if its fields do not tell what was requested: for a reservation, after
@@ -137,10 +137,12 @@ def asked_for(record: Record) -> bytes:
     """
     if record.fingerprint:
         return record.fingerprint
-    return asked_by(RequestedName(**{field: getattr(record, field) for field in _COMMON_FIELDS}))
+    return fingerprint_of_request(
+        RequestedName(**{field: getattr(record, field) for field in _COMMON_FIELDS})
+    )
 
 
-def asked_by_command(command: Command) -> bytes:
+def fingerprint_of_command(command: Command) -> bytes:
     """The fingerprint of a command other than a register.
 
     It first undoes what the node has added to the caller's request: canonical names, the results of
@@ -160,7 +162,7 @@ def asked_by_command(command: Command) -> bytes:
     elif isinstance(command, PutNamespace):
         command = replace(command, by="", needs_aliases=False)
     elif isinstance(command, Erase):
-        command = replace(command, rows=(), by="")
+        command = replace(command, state_keys=(), by="")
     return _hash(command)
 
 
@@ -202,7 +204,9 @@ def remember(txn: Transaction, request_id: ScopedId, fingerprint: bytes, outcome
 
 def remember_refusal(txn: Transaction, request: RequestedName, outcome: Outcome) -> None:
     """Stores the answer to a register that was not granted."""
-    remember(txn, scoped_id(request.request_id, request.name), asked_by(request), outcome)
+    remember(
+        txn, scoped_id(request.request_id, request.name), fingerprint_of_request(request), outcome
+    )
 
 
 def remember_holding(txn: Transaction, record: Record) -> None:
@@ -214,7 +218,7 @@ def remember_holding(txn: Transaction, record: Record) -> None:
     request_id = scoped_id(record.request_id, record.name)
     if record.request_id and txn.get(keys.outcome_key(request_id)) is None:
         granted = Outcome(Verdict.GRANTED, record.create_revision, record)
-        remember(txn, request_id, asked_for(record), granted)
+        remember(txn, request_id, fingerprint_of_record(record), granted)
 
 
 # -- recognizing repeated requests --------------------------------------------------------------
@@ -270,12 +274,12 @@ def answer_to_register(
     holder_has_id = holder is not None and holder.request_id == request.request_id
     if data is None and not holder_has_id:
         return None
-    fingerprint = asked_by(request)
+    fingerprint = fingerprint_of_request(request)
     if data is not None:
         known = decode_remembered(data)
         if known.fingerprint == fingerprint:
             return _first_answer(known.outcome, request)
-    if holder is not None and holder_has_id and asked_for(holder) == fingerprint:
+    if holder is not None and holder_has_id and fingerprint_of_record(holder) == fingerprint:
         granted = Outcome(Verdict.GRANTED, holder.create_revision, holder)
         return _first_answer(granted, request)
     return Outcome(Verdict.REQUEST_ID_REUSED, txn.revision)
@@ -330,5 +334,5 @@ def granted_record(request: RequestedName, revision: int, time_ms: int, until_ms
         expire_time_ms=until_ms,
         granted_until_ms=until_ms,
         # A record does not keep the `ttl_ms`, so that of a reservation cannot rebuild its request.
-        fingerprint=b"" if request.ttl_ms == PERMANENT else asked_by(request),
+        fingerprint=b"" if request.ttl_ms == PERMANENT else fingerprint_of_request(request),
     )

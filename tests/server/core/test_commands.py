@@ -36,7 +36,7 @@ from namestore.server.core.commands import (
     names_asked,
     names_count,
     register,
-    rows,
+    requested_names,
 )
 from namestore.server.core.values import encode, encode_policy
 from tests.support.registry_driver import register_each
@@ -51,10 +51,10 @@ def test_the_columns_of_a_register_expand_to_rows() -> None:
         RequestedName("user:b", b"2", "bob"),
     ]
     command = register(many)
-    assert list(rows(decode_command(encode_command(command)))) == many  # type: ignore[arg-type]
+    assert list(requested_names(decode_command(encode_command(command)))) == many  # type: ignore[arg-type]
     assert register([many[1]]) == Register(("user:b",), Mode.INDEPENDENT, (b"2",), ("bob",))
     shared = Register(("a:a", "a:b"), Mode.INDEPENDENT, (b"1", b"2"), ("ann",), (b"p",))
-    assert list(rows(shared)) == [
+    assert list(requested_names(shared)) == [
         RequestedName("a:a", b"1", "ann", b"p"),
         RequestedName("a:b", b"2", "ann", b"p"),
     ]

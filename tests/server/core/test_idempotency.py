@@ -14,7 +14,12 @@ from namestore.server.core.commands import (
     RequestedName,
     Update,
 )
-from namestore.server.core.idempotency import SCAN_MIN, asked_by, asked_by_command, ids_of
+from namestore.server.core.idempotency import (
+    SCAN_MIN,
+    fingerprint_of_command,
+    fingerprint_of_request,
+    ids_of,
+)
 from namestore.server.core.keys import outcome_key
 from namestore.server.core.values import Verdict
 from tests.support.registry_driver import RegistryDriver, register, register_each, release
@@ -121,11 +126,17 @@ class LaterUpdate(Update, frozen=True, tag=4):
 def test_a_request_keeps_its_fingerprint_when_a_release_adds_a_field() -> None:
     """Otherwise a retry during an upgrade is refused, and replicas store different bytes."""
     wanted = ("user:a", b"r1", "ann", b"pay")
-    assert asked_by(LaterWanted(*wanted)) == asked_by(RequestedName(*wanted))
-    assert asked_by(LaterWanted(*wanted, colour="red")) != asked_by(RequestedName(*wanted))
+    assert fingerprint_of_request(LaterWanted(*wanted)) == fingerprint_of_request(
+        RequestedName(*wanted)
+    )
+    assert fingerprint_of_request(LaterWanted(*wanted, colour="red")) != fingerprint_of_request(
+        RequestedName(*wanted)
+    )
     update = (b"r1", "user:a", "ann")
-    assert asked_by_command(LaterUpdate(*update)) == asked_by_command(Update(*update))
-    assert asked_by_command(LaterUpdate(*update, colour="red")) != asked_by_command(Update(*update))
+    assert fingerprint_of_command(LaterUpdate(*update)) == fingerprint_of_command(Update(*update))
+    assert fingerprint_of_command(LaterUpdate(*update, colour="red")) != fingerprint_of_command(
+        Update(*update)
+    )
 
 
 def test_claims_of_which_only_some_are_remembered_are_not_decided_again(

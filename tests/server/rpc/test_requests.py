@@ -17,7 +17,7 @@ from namestore.server.core.commands import (
     Release,
     encode_command,
     member_ids,
-    rows,
+    requested_names,
 )
 from namestore.server.rpc import requests
 from namestore.v1 import registry_pb2 as pb
@@ -104,7 +104,7 @@ def test_the_short_form_of_a_batch_equals_the_long_form(names: tuple[str, ...], 
     spelled = pb.RegisterManyRequest(requests=member_requests(request), mode=mode)
     command, _ = requests.register_many_command(request)
     other, _ = requests.register_many_command(spelled)
-    assert list(rows(command)) == list(rows(other))
+    assert list(requested_names(command)) == list(requested_names(other))
     assert command.mode.name == other.mode.name == pb.RegisterManyRequest.Mode.Name(mode)
     assert command.request_ids[1] == b"r" * 16 + b"\0\1"
 
@@ -263,7 +263,7 @@ def test_columns_mean_the_same_as_items() -> None:
     calls = requests.register_calls(request.registers, [0, 1])
     assert requests.calls_in(request) == 2 + len(calls) == 4
     assert [call.timeout_ms for call in calls] == [70, 70]
-    singly = [next(rows(requests.register_command(call.request))) for call in calls]
+    singly = [next(requested_names(requests.register_command(call.request))) for call in calls]
     command, _ = requests.register_columns(request.registers)
     assert command is not None
-    assert list(rows(command)) == singly
+    assert list(requested_names(command)) == singly

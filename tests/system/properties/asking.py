@@ -17,7 +17,7 @@ from namestore.server.core.commands import (
     Rename,
     RequestedName,
     register,
-    rows,
+    requested_names,
 )
 
 Keys = tuple[tuple[int, str], ...]
@@ -67,7 +67,7 @@ def asked(request: RequestedName | Command) -> object:
         case PutNamespace():
             return replace(request, by="", needs_aliases=False)
         case Erase():
-            return replace(request, rows=(), by="")
+            return replace(request, state_keys=(), by="")
         case _:
             return request
 
@@ -85,5 +85,5 @@ def written(command: OwnerCommand) -> str:
 def singles(command: Command) -> list[Command]:
     """The commands that one stands for: each name of an independent register by itself."""
     if isinstance(command, Register) and command.mode is Mode.INDEPENDENT:
-        return [register([wanted]) for wanted in rows(command)]
+        return [register([wanted]) for wanted in requested_names(command)]
     return [command]

@@ -39,7 +39,7 @@ from namestore.server.core.commands import (
     SetTime,
     Settle,
     Update,
-    rows,
+    requested_names,
 )
 from namestore.server.core.values import Decision, Event, Record, StoredHolding, decode_policy
 from tests.system.properties.asking import Keys, asked, keys_of
@@ -301,9 +301,9 @@ class RegistryModel:
             case Claim():
                 return self._claim_together(command)
             case Register() if command.mode is not Mode.INDEPENDENT:
-                return self._register_together(list(rows(command)), command.mode)
+                return self._register_together(list(requested_names(command)), command.mode)
             case Register():
-                return [self._register(wanted) for wanted in rows(command)]
+                return [self._register(wanted) for wanted in requested_names(command)]
             case Rename():
                 return [self._decide(command, _scoped(command.request_id, command.to_name))]
             case _:
@@ -1108,11 +1108,11 @@ class RegistryModel:
         if known := self.memory.get(request_id):
             is_same = known.asked == asked(command)
             answer = known.answer if is_same else self._say("REQUEST_ID_REUSED")
-            return [answer] * max(1, len(command.rows))
-        if not command.rows:
+            return [answer] * max(1, len(command.state_keys))
+        if not command.state_keys:
             return [self._remember(request_id, asked(command), self._say("ERASED"))]
         self.by = "" if command.by == command.owner else command.by
-        return [self._say(self._erase_row(command, key[:1], key[1:])) for key in command.rows]
+        return [self._say(self._erase_row(command, key[:1], key[1:])) for key in command.state_keys]
 
     def _erase_row(self, command: Erase, kind: bytes, rest: bytes) -> str:
         """The keys say what the proposer has found. The model decides whose it is."""

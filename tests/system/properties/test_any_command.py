@@ -90,7 +90,7 @@ def draw(info: Any, field: str, registry: RegistryDriver, rng: Random) -> Any:
             }
             return "" if fits and "written" in field else rng.choice(pools.get(field, NAMES))
         case inspect.BytesType():
-            rows = [b"", b"n\xff", *registry.state.content] if field == "rows" else None
+            rows = [b"", b"n\xff", *registry.state.content] if field == "state_keys" else None
             number = b"%d" % rng.randrange(1000 if "request_id" in field else 3)
             return rng.choice(rows or (POLICIES if field == "policy" else [number]))
         case inspect.EnumType(cls=enum):

@@ -22,7 +22,7 @@ from namestore.server.core.commands import (
     Release,
     RequestedName,
     register,
-    rows,
+    requested_names,
 )
 from namestore.server.core.keys import namespace_of
 from namestore.server.core.queries import namespace_state
@@ -131,7 +131,7 @@ def test_judging_many_local_parts_equals_judging_each(
     many = [RequestedName(":".join(name), b"r", "ann") for name in names]
     checked, refused = policy_check.check(book, register(many), 9)
     assert isinstance(checked, Register)
-    for place, (wanted, row) in enumerate(zip(many, rows(checked), strict=True)):
+    for place, (wanted, row) in enumerate(zip(many, requested_names(checked), strict=True)):
         alone, refusal = policy_check.check(book, register([wanted]), 9)
         assert isinstance(alone, Register)
-        assert (row, refused.get(place)) == (next(rows(alone)), refusal.get(0))
+        assert (row, refused.get(place)) == (next(requested_names(alone)), refusal.get(0))

@@ -88,7 +88,7 @@ class RegistryMachine(RuleBasedStateMachine):
             while rows := tuple(filter(None, erasure.search(self.registry.view(), command))):
                 self.entry(meanwhile[:1])
                 meanwhile = meanwhile[1:]
-                self._apply([replace(command, rows=rows[:ERASED_ROWS_MAX])])
+                self._apply([replace(command, state_keys=rows[:ERASED_ROWS_MAX])])
         except ChangeUnderWay:
             assert self.model.pending
             return

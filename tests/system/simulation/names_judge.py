@@ -24,7 +24,7 @@ from namestore.server.core.commands import (
     IndexNames,
     KeepEvents,
     claim_request_id,
-    rows,
+    requested_names,
 )
 from namestore.server.core.values import encode_policy
 from namestore.server.rpc.responses import name_record
@@ -231,7 +231,7 @@ class Judge:
         logged = set()
         for decided, has_changed in self._ledger.adoptions:
             if self._committed_at[decided.index] <= each.returned:
-                (wanted,), verdict = rows(decided.command), decided.answers[0].verdict
+                (wanted,), verdict = requested_names(decided.command), decided.answers[0].verdict
                 plain = {"GRANTED": "REGISTERED", "PRESENT": "PRESENT", "SHARED": "SHARED"}
                 outcome = plain.get(verdict, "ADOPTED" if has_changed else "REFUSED")
                 logged.add((wanted.display_name, wanted.owner, wanted.database, outcome))

@@ -46,7 +46,7 @@ from namestore.server.core.commands import (
     decode_command,
     decode_entry,
     register,
-    rows,
+    requested_names,
 )
 from namestore.server.core.values import decode_policy
 from namestore.server.engines.raft.raft import KIND_COMMANDS
@@ -233,7 +233,7 @@ class Ledger:
         for revision in model.erased - self.erased_at.keys():
             self.erased_at[revision] = index
             self.erased_names.add(model.told[revision].name)
-        for key in command.rows:
+        for key in command.state_keys:
             if key[:1] == b"o":
                 self.erased_answers.setdefault(key[1:].rpartition(b":")[0], index)
             elif key[:1] in (b"n", b"b"):
@@ -260,7 +260,7 @@ class Ledger:
             self.settles.append(Decided(index, command, answers))
         if isinstance(command, Register) and command.mode is Mode.FIRST:
             # Each name that was tried has its own result. Nothing is remembered for the others.
-            for wanted, answer in zip(rows(command), answers, strict=True):
+            for wanted, answer in zip(requested_names(command), answers, strict=True):
                 if answer.verdict not in ("POLICY_CHANGED", "NOT_TRIED"):
                     decided = Decided(index, register([wanted]), (answer,))
                     self.decided.setdefault(wanted.request_id, decided)
@@ -403,7 +403,9 @@ def _judgements(command: Command) -> list[tuple[str, str, Any]]:
     """Returns the new names of a command: the canonical form, the spelling, and the judgements."""
     match command:
         case Register():
-            return [(each.name, each.display_name, each.judgements) for each in rows(command)]
+            return [
+                (each.name, each.display_name, each.judgements) for each in requested_names(command)
+            ]
         case Rename():
             return [(command.to_name, command.to_written or command.to_name, command.judgements)]
         case Claim():
@@ -598,9 +600,9 @@ def wished(command: Command) -> object:
     """Returns the content of a logged command."""
     match command:
         case Register() if command.mode is Mode.ALL_OR_NOTHING:
-            return "register all", tuple(map(_as_wanted, rows(command)))
+            return "register all", tuple(map(_as_wanted, requested_names(command)))
         case Register():
-            return "register", _as_wanted(next(rows(command)))
+            return "register", _as_wanted(next(requested_names(command)))
         case Release():
             fence = command.create_revision
             flags = command.skip_hold_back, command.reconciling

@@ -28,8 +28,8 @@ from namestore.server.core.commands import (
     decode_command,
     encode_command,
     names_count,
-    picked,
     single_claims,
+    subset,
 )
 from namestore.server.core.state_machine import Applied, apply_entry
 from namestore.server.core.values import Cause, StateMeta
@@ -254,6 +254,6 @@ def _split(command: Command) -> list[Command]:
     if isinstance(command, Repair):
         return [structs.replace(command, command=part) for part in _split(command.command)]
     if isinstance(command, Register):
-        return [picked(command, [place]) for place in places]
+        return [subset(command, [place]) for place in places]
     field = command.__struct_fields__[0]
     return [structs.replace(command, **{field: (each,)}) for each in getattr(command, field)]
