@@ -90,6 +90,13 @@ def test_a_name_can_be_held_back_forever() -> None:
     assert (life.take("user:a", "bob"), life.take("user:a")) == ("HELD_BACK", "GRANTED")
 
 
+def test_an_owner_that_renames_an_adopted_name_to_its_look_alike_cannot_have_both() -> None:
+    life = Life(Policy(look_alikes=True, hold_back=HoldBack.fixed(3600)))
+    life.decide(register([structs.replace(life.wanted("user:lo"), adopted=True)]))
+    assert life.rename("user:lo", "user:10") == "RENAMED"
+    assert life.take("user:lo") == "CONFUSABLE"
+
+
 REDIRECTS = Policy(redirect_after_rename=True)
 
 
