@@ -115,6 +115,14 @@ def test_a_missing_voter_causes_a_warning_although_it_was_removed(fake: FakeEngi
     assert "has 2 voters" in warning
 
 
+def test_a_node_that_waits_to_be_added_does_not_count_voters(fake: FakeEngine) -> None:
+    """Its file lists four nodes, but the cluster still has three."""
+    fake.members = (*fake.members, member("n4"))
+    config = ClusterConfig("c", (node("n1"), node("n2"), node("n3"), node("n4")))
+    status = replace(fake.status(), term=0)
+    assert StatusReport(config, "n1", lambda: 0.0, lambda: 0.0).warnings(status) == ()
+
+
 def test_busy_is_the_recent_share_of_a_core(clock: Clock) -> None:
     used = 0.0
     processor = ProcessorUse(clock, lambda: used)
