@@ -79,3 +79,4 @@ def test_a_node_of_another_cluster_is_refused() -> None:
     reason = reason_to_refuse(_known(), _hello("b", "disk-b", "theirs"))
     assert reason is not None
     assert "theirs" in reason
+    assert "this node" not in reason  # b shows the reason too
