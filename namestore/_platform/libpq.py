@@ -42,7 +42,8 @@ def url_parameters(url: str, source: str) -> dict[str, Any]:
     except (psycopg.Error, ValueError):
         raise ConfigError(
             f"{source} does not have the form postgresql://user:password@host:5432/database; in "
-            "the password, write %40 for @, %2F for / and %25 for %"
+            "the password, write %40 for @, %2F for / and %25 for %; after a ?, use only "
+            "parameters of libpq, such as sslmode"
         ) from None
 
 

@@ -79,6 +79,7 @@ def test_wrong_settings_are_explained(tmp_path: Path, more: str, message: str) -
         (f"postgresql://ann:x@{PASSWORD}@localhost/names", "write %40 for @"),
         (f"postgresql://ann:x/{PASSWORD}@localhost/names", "write %40 for @"),
         (f"postgresql://ann:%{PASSWORD}@localhost/names", "write %40 for @"),
+        (f"postgresql://ann:{PASSWORD}@localhost/names?pgbouncer=true", "parameters of libpq"),
         (f"mysql://ann:{PASSWORD}@localhost/names", "does not have the form"),
         (f"postgresql://ann:{PASSWORD}@db.example.org/names", "sslmode=verify-full"),
         (f"postgresql://ann:{PASSWORD}@localhost,db/names?sslmode=require", "sslmode=verify-full"),
