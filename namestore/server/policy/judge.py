@@ -192,9 +192,7 @@ class Judge:
 
     def _canonical(self, local_part: str) -> str:
         if not local_part:
-            raise invalid(
-                PolicyReason.EMPTY, "the local part is empty; write at least one character"
-            )
+            raise invalid(PolicyReason.EMPTY, "this name is empty")
         if len(local_part) > _CHARS_THAT_FIT:
             _check_bytes(local_part, ORIGINAL_BYTES_MAX)
         canonical = self._form(local_part)
