@@ -43,6 +43,17 @@ def test_a_name_without_an_owner_is_held_back_from_everyone() -> None:
     assert life.decide(register([exception])).verdict.name == "GRANTED"
 
 
+@pytest.mark.parametrize(("owner", "verdict"), (("ann", "CLAIMED"), ("", "TAKEN")))
+def test_only_a_row_with_an_owner_can_follow_its_own_deletion(owner: str, verdict: str) -> None:
+    """The name would pass from one anonymous row to the next, and never be held back."""
+    life = Life(Policy(hold_back=HoldBack.fixed(3600)))
+    life.take("user:a", owner)
+    life.decide(Claim("1", "eu", owner, (), old_name="user:a", policy_version=1))
+    candidate = Candidate("user:a", judgements=life.judged("user:a"))
+    again = Claim("2", "eu", owner, (candidate,), follows=("1",), policy_version=1)
+    assert life.decide(again).verdict.name == verdict
+
+
 def test_two_hundred_renames_close_five_names() -> None:
     """The name that the owner really had is among them. A name that is free again redirects."""
     life = Life(replace(PRESETS["username"], names_per_owner_max=1))

@@ -820,7 +820,7 @@ class RegistryModel:
         redirects = self.space(there.name).in_force.redirect_after_rename
         before = self.interrupted[there.name]
         waits = redirects or period_ms > 0 or bool(before and before.until_ms > self.time_ms)
-        is_kept_for_another = waits and marks[-1].claim.owner != command.owner
+        is_kept_for_another = waits and not (marks[-1].claim.owner == command.owner != "")
         skips = [mark.claim.skip_hold_back for mark in self._worst(there, command)[-1:]]
         return not has_row and (command.override or any(skips) or not is_kept_for_another)
 
