@@ -54,7 +54,7 @@ def chunks(state: StateReader, meta: StateMeta) -> Iterator[bytes]:
     """
     rows: list[Row] = []
     size_bytes = 0
-    for prefix in KINDS:
+    for prefix in KINDS:  # the first byte of the keys, for each kind of row
         for key, value in state.scan(prefix, prefix):
             rows.append((key, value))
             size_bytes += len(key) + len(value)
@@ -81,7 +81,7 @@ def read_chunk(chunk: bytes) -> tuple[Sequence[Row], StateMeta, bool]:
     try:
         rows, meta, is_last = _decode(chunk)
         for key, value in rows:
-            KINDS[key[:1]].decode(value)
+            KINDS[key[:1]].decode(value)  # raises for an unknown kind of key, or an invalid value
         return rows, decode_meta(meta), is_last
     except (MsgspecError, InvariantViolation, InvalidRequest, ValueError, KeyError) as error:
         raise InvalidRequest(
@@ -97,13 +97,18 @@ def restore_command(chunk: bytes, cause: Cause = Cause.RESTORED) -> Restore:
 
 
 def restore(txn: Transaction, command: Restore) -> Outcome:
-    """Stores a chunk if the registry has never changed. The last chunk completes the restore."""
-    begun_meta = txn.get(keys.RESTORE_KEY)  # that of the backup whose chunks have arrived so far
-    if txn.revision:
-        # The registry is in use, or the restore is complete. Only a retry of its end succeeds.
+    """Stores a chunk if the registry has never changed. The last chunk completes the restore.
+
+    The verdict is STALE_FENCE if the registry has changed, or has chunks of another backup.
+    """
+    # The metadata of the backup whose chunks have arrived so far; None before the first chunk.
+    begun_meta = txn.get(keys.RESTORE_KEY)
+    if txn.revision > 0:
+        # The registry is in use, or the restore is complete. Only a retry of the last chunk
+        # succeeds, and it changes nothing.
         is_retry = command.is_last and command.meta == begun_meta
         return Outcome(Verdict.ACCEPTED if is_retry else Verdict.STALE_FENCE, txn.revision)
-    if begun_meta not in (None, command.meta):
+    if begun_meta is not None and begun_meta != command.meta:
         return Outcome(Verdict.STALE_FENCE, 0)  # do not mix the rows of two backups
     for key, value in command.rows:
         txn.put(key, value)
