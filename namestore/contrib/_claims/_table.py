@@ -208,6 +208,7 @@ class ClaimsTable(ABC):
             with self._connection.atomic_statement():
                 self._run(sql, **parameters)
         except Exception as error:  # those of any database driver
+            # The errors that a probe expects are those of a conflict: a lock, or a duplicate key.
             is_conflict = code_of(error) in (*self._MEANINGS, _SERIALIZATION_FAILURE)
             if not is_conflict:
                 raise
@@ -244,7 +245,8 @@ class ClaimsTable(ABC):
 
         Args:
             claim_ids: The claims.
-            deadline: Until when to wait for open transactions, by `time.monotonic`.
+            deadline: Until when to wait for open transactions, by `time.monotonic`. By default, it
+                waits as briefly as it can. SQLite ignores it, and uses the connection's timeout.
         """
         found: dict[TransactionState, list[str]] = {state: [] for state in TransactionState}
         for claim_id in claim_ids:
@@ -270,7 +272,8 @@ class ClaimsTable(ABC):
     def _probe(self, claim_id: str, deadline: float) -> TransactionState:
         """Tries to insert the id, and undoes that. `_MEANINGS` says what an error means."""
         try:
-            # The inner savepoint also protects a connection in autocommit, which would keep the id.
+            # If the driver is in autocommit, a transaction of the framework undoes nothing, and the
+            # id would stay. The second `atomic` is always a savepoint, which prevents that.
             with self._connection.atomic(), self._connection.atomic():
                 self._limit_waiting(deadline)
                 self.insert(claim_id)
@@ -297,7 +300,8 @@ class ClaimsTable(ABC):
         """
         origin, dot, rest = claim_id.partition(".")
         identity = rest.split(".")[0]
-        if not dot or self._is_own(origin) or identity in self.replaced:
+        has_no_origin = not dot
+        if has_no_origin or self._is_own(origin) or identity in self.replaced:
             return TransactionState.ROLLED_BACK
         return TransactionState.ELSEWHERE
 
@@ -340,7 +344,9 @@ class _PostgreSQL(ClaimsTable):
     def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
         """Locks the ids, to wait for the disk.
 
-        A lock is a write, so its commit waits until all earlier commits are on disk, too.
+        A lock is a write, so its commit waits until all earlier commits are on disk, too. The
+        second column is there only for its effect: it turns `synchronous_commit` on if it is off.
+        KEY SHARE is the weakest lock, and SKIP LOCKED passes the ids that are being deleted.
         """
         condition, parameters = _among(among)
         with self._connection.atomic_statement():
@@ -362,13 +368,18 @@ class _PostgreSQL(ClaimsTable):
 
         Say that an application has its own table of claims on its search path, but has not given
         its schema. It would use the table in `public`, and two applications would delete each
-        other's ids. So the search path must not lead to another table, with two exceptions.
+        other's ids. So the search path may lead to another table only in two cases:
+
+        - The application has given its schema, and so has said which table it means.
+        - The path was set in the session, as for a tenant, whose own table is not used. A sweep
+          does not accept this excuse, so it also finds an application that sets its path that way.
         """
-        if self._connection.schema:  # the application has said which table it means
+        # `may_differ` is an SQL condition.
+        if self._connection.schema:
             may_differ = "true"
         elif is_sweep:
             may_differ = "false"
-        else:  # a path that was set in the session is that of a tenant, whose table is not used
+        else:
             may_differ = "(SELECT source = 'session' FROM pg_settings WHERE name = 'search_path')"
         # There is no row if the table is missing, and an empty text if the path leads elsewhere.
         rows = self._run(
@@ -380,13 +391,13 @@ class _PostgreSQL(ClaimsTable):
         )
         if not rows:
             raise self._missing()
-        if not (database := rows[0]):
+        if not (server_and_database := rows[0]):
             raise ConfigError(
                 f"the search path leads to another table {TABLE} than that in 'public'; give "
                 f"the schema of the right one to {_SETTINGS}"
             )
-        self._identity = _hashed(database)
-        return f"{database}/{self._schema}"
+        self._identity = _hashed(server_and_database)
+        return f"{server_and_database}/{self._schema}"
 
     def _probe(self, claim_id: str, deadline: float) -> TransactionState:
         with self._connection.atomic():
@@ -402,8 +413,11 @@ class _PostgreSQL(ClaimsTable):
         """
         found = super()._state_without_id(claim_id)
         if found is TransactionState.ELSEWHERE:
-            of_triggers = self._describe().removesuffix(self._schema) + PROTECT_SCHEMA
-            if claim_id.startswith(f"{_hashed(of_triggers)}."):
+            # That table has the same description as this one, except for the schema at its end.
+            origin_of_protect = _hashed(
+                self._describe().removesuffix(self._schema) + PROTECT_SCHEMA
+            )
+            if claim_id.startswith(f"{origin_of_protect}."):
                 return TransactionState.OPEN
         return found
 
@@ -434,16 +448,21 @@ class _SQLite(ClaimsTable):
         return found
 
     def _describe(self) -> str:
-        """Returns the inode of the file, and sets the identity.
+        """Returns the inode of the file, or "" for a database in memory. It also sets the identity.
 
-        The path and the device would not do: they differ between containers with one volume.
+        The path and the device would not do: they differ between containers with one volume. It
+        raises `ConfigError` if SQLite does not write commits to disk.
         """
+        # `execute` returns only one column, so the identity and the path are joined with "/".
         with needing(self._state):
             found = self._of_file(f"coalesce(({self._stored_identity}), '') || '/' || file")
         self._identity, path = found.split("/", 1)
-        if path and not int(self._run(f"PRAGMA {self.beside('synchronous')}")[0]):
+        if not path:
+            return ""
+        synchronous = int(self._run(f"PRAGMA {self.beside('synchronous')}")[0])
+        if synchronous == 0:  # OFF
             _refuse_lost_commits("use PRAGMA synchronous = NORMAL or FULL")
-        return path and str(Path(path).stat().st_ino)
+        return str(Path(path).stat().st_ino)
 
     def _of_file(self, expression: str) -> str:
         """Evaluates an expression with `file`, the path. It is empty for a database in memory."""
@@ -541,7 +560,10 @@ class _MySQL(ClaimsTable):
                 self.delete_one(claim_id)
 
     def begin_sweep(self) -> None:
-        """Checks the settings, and replaces this origin's note by one with the present time."""
+        """Checks the settings, and replaces this origin's note by one with the present time.
+
+        The time lets a replica tell the note from those that came with a dump; see `_is_own`.
+        """
         with self._connection.atomic():
             self._check_settings()
             prefix = f"{_NOTE}{self.origin()}."
@@ -549,6 +571,7 @@ class _MySQL(ClaimsTable):
             note = f"{prefix}{now}"
             older = [each for each in self._notes() if each.startswith(prefix) and each < note]
         # Insert before deleting, so that a failover in between still finds a note.
+        # IGNORE is for another sweep in the same second, which writes the same note.
         with self._connection.atomic():
             self._run(f"INSERT IGNORE INTO {self._name} (id) VALUES (:id)", id=note)
         if older:
@@ -572,14 +595,16 @@ class _MySQL(ClaimsTable):
     def _check_settings(self) -> bool:
         """Raises `ConfigError` for an unsafe setting. Returns True if queries lock gaps."""
         pairs = ", ".join(f"('{name}', '{value}')" for name, value in (*_UNSAFE, *_NO_GAP_LOCKS))
-        found = self._run(f"SHOW VARIABLES WHERE (Variable_name, Value) IN ({pairs})")
+        # The names of the settings that have one of those values.
+        matching = self._run(f"SHOW VARIABLES WHERE (Variable_name, Value) IN ({pairs})")
         for (name, value), reason in _UNSAFE.items():
-            if name in found:
+            if name in matching:
                 raise ConfigError(
                     f"claims are not safe with {name} = {value}, because {reason}; use a single "
                     "primary without this setting"
                 )
-        return not found  # all that can remain in `found` is one of `_NO_GAP_LOCKS`
+        is_read_committed = bool(matching)  # no unsafe one matches, so it is in `_NO_GAP_LOCKS`
+        return not is_read_committed
 
     @cached_property
     def _locks_gaps(self) -> bool:
@@ -603,6 +628,7 @@ class _MySQL(ClaimsTable):
         if not rows:
             raise self._missing()
         hex_identity, is_durable, engine, description = f"{rows[0]}/{self._schema}".split("/", 3)
+        # Keep a known identity. This transaction's snapshot may be too old to have it.
         self._identity = self._identity or bytes.fromhex(hex_identity).decode()
         if is_durable != "1":
             _refuse_lost_commits(
@@ -622,7 +648,7 @@ class _MySQL(ClaimsTable):
         """
         if super()._is_own(origin):
             return True
-        table_created_s = int(self._describe().partition("/")[0])
+        table_created_s = int(self._describe().partition("/")[0])  # the description begins with it
         for note in self._notes():
             _, noted_origin, noted_s = note.split(".")
             if noted_origin == origin and int(noted_s) > table_created_s:
@@ -636,7 +662,8 @@ class _MySQL(ClaimsTable):
 
     def _probe(self, claim_id: str, deadline: float) -> TransactionState:
         """Polls until the claim's transaction has ended, or until the deadline."""
-        # No savepoint is needed: an error undoes only its statement, and a deadlock everything.
+        # Inside a transaction, a savepoint would not help. A failed probe undoes only its own
+        # statement, and a deadlock undoes the whole transaction in any case.
         is_in_transaction = self._connection.in_transaction
         with nullcontext() if is_in_transaction else self._connection.atomic():
             # A query is faster. But if it locks a gap, that lock lasts as long as the caller's
@@ -659,17 +686,20 @@ class _MySQL(ClaimsTable):
         return self._state_without_id(claim_id)
 
     def _probe_by_insert(self, claim_id: str) -> TransactionState:
-        """Inserts the id and deletes it. If the id is in use, this raises the error of the insert.
+        """Probes by inserting the id and deleting it again. Unlike a query, that locks no gap.
 
-        Unlike a query, it locks no gap. But for an open claim, MySQL waits for at least a second.
+        It returns only if the insert succeeds. For a claim that has committed or is open, it raises
+        the driver's error for a duplicate key or a lock timeout, which `_probe` turns into a state.
         """
-        (before,) = self._run("SELECT @@innodb_lock_wait_timeout")
+        # The insert should not wait for an open claim. MariaDB accepts the timeout 0, but MySQL
+        # makes it one second, its minimum. The setting outlasts the transaction, so it is restored.
+        (usual_timeout,) = self._run("SELECT @@innodb_lock_wait_timeout")
         self._run("SET innodb_lock_wait_timeout = 0")
         try:
             self.insert(claim_id)
         finally:
-            self._run(f"SET innodb_lock_wait_timeout = {before}")
-        self.delete_one(claim_id)  # rolling back to a savepoint would lock the gap
+            self._run(f"SET innodb_lock_wait_timeout = {usual_timeout}")
+        self.delete_one(claim_id)  # undoing the insert with a savepoint would lock the gap
         return self._state_without_id(claim_id)
 
     def _should_stop_probing(self, open_ids: Sequence[str]) -> bool:
@@ -778,6 +808,7 @@ def code_of(error: BaseException | None) -> str:
     while error is not None:
         if error.args and isinstance(error.args[0], int):  # the drivers of MySQL
             return str(error.args[0])
+        # Those of psycopg 3 and asyncpg, of psycopg2, and of sqlite3.
         for attribute in ("sqlstate", "pgcode", "sqlite_errorname"):
             if code := getattr(error, attribute, None):
                 return str(code)
