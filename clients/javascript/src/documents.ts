@@ -199,7 +199,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     for (const { owner } of rowsOf(record)) {
       const key = await collection.keyOf(owner);
       const document = key && (await collection.store.read(key));
-      if (!document) continue;
+      if (!document) continue; // it is gone, or no document of this collection can be that owner
       // Check that the document really has the name. The record may be that of a rename which is
       // not written yet, or of a document with the same key in another collection.
       const stored = field.nameIn(collection.valuesOf(document));
@@ -297,8 +297,8 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       if (scope && scope in given) field.prefixIn(after);
       const old = field.nameIn(before);
       const generates = isSlug && given[path] === "";
-      // An old document can have a value that is no name, such as a list. Setting the field to
-      // null must remove that value, although there is no name before or after.
+      // A document from before namestore can have a value that is no name, such as a list.
+      // Setting the field to null must remove it, although there is no name before or after.
       const hasOtherValue = old === null && before[path];
       if (!generates && field.nameIn(after) === old && !hasOtherValue) return [];
       return [fieldChange(field, old, after, generates)];

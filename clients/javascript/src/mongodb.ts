@@ -126,6 +126,7 @@ export function mongodb<Schema extends Document>(
       // Any ObjectId would do, and `hello` always has this one.
       bson = bsonOf(hello.topologyVersion.processId, uuid);
       const digits = uuid.toHexString(false);
+      // A sharded cluster has no `setName`. Other key fields would give documents other owners.
       const text = `mongodb/${hello.setName ?? ""}/${digits}/${keyFields.join()}`;
       // If the whole database was dropped, the collection of the locks must be created again.
       if (text !== lastOrigin) storedLocks = locksIn(() => collection.db);
@@ -265,7 +266,7 @@ async function listed({ db, collectionName: name }: Collection) {
     { ...PRIMARY, ...exact },
   );
   const [found] = listing.cursor.firstBatch;
-  if (!found?.info?.uuid) return undefined;
+  if (!found?.info?.uuid) return undefined; // a view is listed, but has no UUID
   return { uuid: found.info.uuid as UUID, options: found.options as Document };
 }
 

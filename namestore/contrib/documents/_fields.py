@@ -118,10 +118,15 @@ class NameField:
         return name.partition("/" if self.scope else ":")[2]
 
     def search(self, values: Document, *, generates: bool) -> SlugSearch | None:
-        """Returns the search for a slug, if one is generated or a whole SHA may be replaced."""
+        """Returns the search for a free slug, or None if the field must keep its value.
+
+        There is a search for an empty slug with `generates`, and for a slug that is a whole SHA.
+        """
         local_part = self.local_part_in(values)
-        if not self._slug or is_chosen(local_part) or not (local_part or generates):
+        if not self._slug or is_chosen(local_part):
             return None
+        if local_part is None and not generates:
+            return None  # the slug is being removed, or stays empty
         prefix, title = self.prefix_in(values), self._title_in(values)
         return slug_search(prefix, local_part, title, self._slug.length_max, self._slug.slugify)
 
@@ -158,19 +163,21 @@ class NameField:
         """
         if self.scope is None:
             return ""
-        if isinstance(value := values.get(self.scope), str | None):
-            return local_part_of("", [value])
-        if (text := self._spell(value)) is None:
-            return None
-        without_type = text.partition(":")[2]  # "int:17" is "17", as in an SQL table
-        return local_part_of("", [without_type])
+        value = values.get(self.scope)
+        if not isinstance(value, str | None):
+            if (text := self._spell(value)) is None:
+                return None
+            value = text.partition(":")[2]  # "int:17" is "17", as in an SQL table
+        # With an empty name, this is only the escaped scope and its slash. None becomes "%/".
+        return local_part_of("", scope=[value])
 
 
 def value_at(document: Document, path: str) -> Any:
     """Returns the value at a dotted path, or the list or other object that is in the way.
 
     For "local.email" in {"local": [{"email": ...}]}, it returns the list, which callers then
-    refuse. None would hide that a query for "local.email" finds an address there.
+    refuse. None would hide that a query for "local.email" finds an address there. A string or a
+    number in the way can contain no address, so the result is then None, as for a missing field.
     """
     value: Any = document
     for part in path.split("."):
