@@ -66,9 +66,9 @@ class Batch:
         # The unique keys of each name; None if it was checked under an outdated policy.
         self._unique_keys: Sequence[tuple[UniqueKey, ...] | None] = [()] * len(command.names)
         # The state's key for each of these unique keys, and the position of its name.
-        self._index: list[bytes] = []
+        self._index_state_keys: list[bytes] = []
         self._index_positions: list[int] = []
-        if txn.namespace_count:
+        if txn.namespace_count:  # some namespace has a policy
             self._apply_policies()
         if txn.may_hold_back:
             self._doubt_used(keys.held_back_keys(command.names), range(len(command.names)))
@@ -99,7 +99,7 @@ class Batch:
         records = self._records(command, run, namespaces)
         encoded = list(map(encode, records))
         txn.put_many(self._name_keys[run.start : run.stop], encoded)
-        txn.add_registered(encoded)
+        txn.add_registered(encoded)  # one event, and so one revision, for each name
         self._index_keys(run)
         enter_indexes(txn, records)
         for namespace, added in namespaces.items():
@@ -110,8 +110,11 @@ class Batch:
 
     def _apply_policies(self) -> None:
         """Finds the unique keys of the names, and doubts those that a policy may refuse."""
-        # The command has judgements for each name, or once for all: `cycle` serves both cases.
-        names, judgements = self._command.names, self._command.judgements or ((),)
+        names = self._command.names
+        # A judgement is the node's check of a name under one policy. The column has a tuple of them
+        # for each name, or one tuple for all: `cycle` serves both cases. An empty column means that
+        # no name has a judgement.
+        judgements = self._command.judgements or ((),)
         counts = keys.count_by_namespace(names)
         # The namespace of each name. Usually all have the same, and no name need be split.
         namespaces = [*counts] * len(names) if len(counts) == 1 else [*map(namespace_of, names)]
@@ -119,13 +122,14 @@ class Batch:
         versions_of_names = map(versions.__getitem__, namespaces)
         self._unique_keys = list(map(checked_keys, versions_of_names, cycle(judgements)))
         for position, unique_keys, judged in zip(count(), self._unique_keys, cycle(judgements)):
-            # Checked under an outdated policy, or allowed only for the row that had the name last.
+            # With None, the name was checked under an outdated policy. A refused name is allowed
+            # only for a row that has it or had it last; the node marks all its judgements alike.
             if unique_keys is None or (judged and judged[0].is_refused):
                 self._doubtful.add(position)
             for kind, key in unique_keys or ():
-                self._index.append(keys.unique_key(kind, namespaces[position], key))
+                self._index_state_keys.append(keys.unique_key(kind, namespaces[position], key))
                 self._index_positions.append(position)
-        self._doubt_used(self._index, self._index_positions)
+        self._doubt_used(self._index_state_keys, self._index_positions)
 
     def _doubt_used(self, state_keys: Sequence[bytes], positions: Sequence[int]) -> None:
         """Doubts each name whose key has a value in the state, or is the key of another name too.
@@ -146,17 +150,18 @@ class Batch:
         fits after the `added - 1` others. Of a name they read only the namespace, as in "user:".
         """
         txn = self._txn
-        if not txn.namespace_count:
+        if not txn.namespace_count:  # no namespace has a policy
             return False
         if any(is_full(txn, f"{namespace}:", added - 1) for namespace, added in namespaces.items()):
             return True
         if not any(txn.namespace(namespace).limits_owners for namespace in namespaces):
             return False
-        owners = Counter(zip(map(namespace_of, command.names), cycle(command.owners)))
-        txn.prefetch(starmap(keys.owner_count_key, owners))
+        # The number of names by namespace and owner. `cycle` repeats an owner that all names have.
+        added_counts = Counter(zip(map(namespace_of, command.names), cycle(command.owners)))
+        txn.prefetch(starmap(keys.owner_count_key, added_counts))
         return any(
             owner_limit_reached(txn, f"{namespace}:", owner, added - 1)
-            for (namespace, owner), added in owners.items()
+            for (namespace, owner), added in added_counts.items()
         )
 
     # -- granting --------------------------------------------------------------------------------
@@ -170,24 +175,27 @@ class Batch:
         policies = {namespace: txn.namespace_of(f"{namespace}:") for namespace in namespaces}
         fields: dict[str, Iterable[Any]] = {
             **_RECORD_DEFAULTS,
+            # The command's columns, such as `owner`. Those that `Record` lacks are not used.
             **dict(zip(RequestedName.__struct_fields__, columns(command), strict=True)),
             "create_revision": count(txn.revision + 1),
             "mod_revision": count(txn.revision + 1),
             "create_time_ms": repeat(txn.time_ms),
             "keys": self._unique_keys[run.start : run.stop],
         }
-        if counted := {each for each in policies if policies[each].limits_owners}:
+        if counted := {namespace for namespace in policies if policies[namespace].limits_owners}:
             fields["counts_for_owner"] = _are_in(command.names, counted, policies)
-        if indexed := {each for each in policies if policies[each].indexes_owners}:
+        if indexed := {namespace for namespace in policies if policies[namespace].indexes_owners}:
             fields["indexed_by_owner"] = _are_in(command.names, indexed, policies)
-        if command.ttls_ms:  # some names are reservations; see `idempotency.granted_record`
+        if command.ttls_ms:  # some names are reservations
             requests = list(requested_names(command))
             fields["expire_time_ms"] = fields["granted_until_ms"] = [
-                expiry_ms(txn, policies[namespace_of(each.name)], each.ttl_ms) for each in requests
+                expiry_ms(txn, policies[namespace_of(request.name)], request.ttl_ms)
+                for request in requests
             ]
+            # A retry is recognized by the record's fields, but those lack a reservation's `ttl_ms`.
             fields["fingerprint"] = [
-                b"" if each.ttl_ms == PERMANENT else fingerprint_of_request(each)
-                for each in requests
+                b"" if request.ttl_ms == PERMANENT else fingerprint_of_request(request)
+                for request in requests
             ]
         return list(map(Record, *[fields[field] for field in Record.__struct_fields__]))
 
@@ -196,7 +204,7 @@ class Batch:
         positions, names = self._index_positions, self._command.names
         start, stop = bisect_left(positions, run.start), bisect_left(positions, run.stop)
         holders = [names[position].encode() for position in positions[start:stop]]
-        self._txn.put_many(self._index[start:stop], holders)
+        self._txn.put_many(self._index_state_keys[start:stop], holders)
 
 
 def _are_in(names: Sequence[str], chosen: set[str], namespaces: Collection[str]) -> Iterable[bool]:

@@ -110,9 +110,10 @@ def ids_of(command: Command) -> list[ScopedId]:
 def fingerprint_of_request(request: RequestedName) -> bytes:
     """The fingerprint of the request for one name of a register.
 
-    It leaves out what can differ between attempts. To save space, a permanent name's record does
-    not store the result: `fingerprint_of_record` rebuilds the request from the record. So each
-    field that a record lacks must be reset here, except `ttl_ms`.
+    It resets the fields that can differ between attempts, and hashes the name as the caller wrote
+    it. To save space, a permanent name's record does not store the result: `fingerprint_of_record`
+    rebuilds the request from the record. So each field that a record lacks must be reset here too.
+    Only `ttl_ms` stays, and therefore the record of a reservation does store its fingerprint.
     """
     return _hash(
         replace(
@@ -157,8 +158,8 @@ def fingerprint_of_command(command: Command) -> bytes:
             to_name = command.to_written or command.to_name
             command = replace(command, to_name=to_name, to_written="", judgements=())
     elif isinstance(command, Claim):
-        parts = [_as_written(each) for each in command.parts]
-        command = replace(with_parts(parts), identity="", by="", reach=ALL_RIGHTS)
+        claims = [_as_written(claim) for claim in command.parts]  # one for each column of the row
+        command = replace(with_parts(claims), identity="", by="", reach=ALL_RIGHTS)
     elif isinstance(command, PutNamespace):
         command = replace(command, by="", needs_aliases=False)
     elif isinstance(command, Erase):
@@ -184,9 +185,11 @@ def _hash(request: Command | RequestedName) -> bytes:
     and must get the same fingerprint as its first attempt did.
     """
     values, defaults = list(astuple(request)), list(request.__struct_defaults__)
+    # The fields with defaults come last, so both lists end with the same field.
     while defaults and values[-1] == defaults.pop():
         values.pop()
-    return blake2b(encode((request.__struct_config__.tag, *values)), digest_size=8).digest()
+    command_type = request.__struct_config__.tag
+    return blake2b(encode((command_type, *values)), digest_size=8).digest()
 
 
 # -- storing outcomes ---------------------------------------------------------------------------
@@ -225,7 +228,10 @@ def remember_holding(txn: Transaction, record: Record) -> None:
 
 
 def answer_to_command(txn: Transaction, request_id: ScopedId, fingerprint: bytes) -> Outcome | None:
-    """The earlier answer to a command other than a register, or None if the command is new."""
+    """The earlier answer to a command other than a register, or None if the command is new.
+
+    If the id is known but the fingerprint differs, the answer is REQUEST_ID_REUSED.
+    """
     data = txn.get(keys.outcome_key(request_id))
     if data is None:
         return None
@@ -242,7 +248,9 @@ def answer_to_command(txn: Transaction, request_id: ScopedId, fingerprint: bytes
 def answers_to(
     txn: Transaction, request_ids: Sequence[ScopedId], fingerprint: bytes
 ) -> Decision | None:
-    """Like `answer_to_command`, for a command that may have several ids; see `ids_of`.
+    """The earlier answer for each id of a command, or None if the command is new.
+
+    A command with the claims for several columns has an id for each claim.
 
     A command stores the answers for all its ids at once. If only some are known, another request
     has used those ids, and the whole command is refused.
@@ -294,6 +302,8 @@ def _first_answer(outcome: Outcome, request: RequestedName) -> Outcome:
     record = outcome.record
     if outcome.verdict is not Verdict.GRANTED or record is None:
         return outcome
+    # The policy may have changed since, so take the canonical name from the record. `display_name`
+    # is the caller's spelling, which a record stores only if it differs from that name.
     written = "" if request.display_name == record.name else request.display_name
     as_stored = replace(request, name=record.name, written=written, adopted=record.adopted)
     first = granted_record(
@@ -308,12 +318,14 @@ def are_new(txn: Transaction, command: Register) -> bool:
     outcome_keys = keys.outcome_keys(request_ids, command.names)
     if len(outcome_keys) >= SCAN_MIN:
         # The ids of a batch differ only in their last bytes, so one scan of their common prefix
-        # replaces all look-ups. But a scan misses what this log entry has written itself.
+        # replaces all look-ups. But a scan misses what this log entry has written itself, so it
+        # serves only if the entry has touched none of these keys.
         batch_id = min(request_ids)[:-_POSITION_BYTES]
         is_one_batch = max(request_ids)[:-_POSITION_BYTES] == batch_id
         if is_one_batch and txn.are_unread(outcome_keys):
             prefix = keys.OUTCOME_PREFIX + batch_id
-            return next(iter(txn.scan_stored(prefix, prefix)), None) is None
+            first_stored = next(iter(txn.scan_stored(start=prefix, prefix=prefix)), None)
+            return first_stored is None
     return txn.get_many(outcome_keys).count(None) == len(outcome_keys)
 
 
@@ -333,6 +345,7 @@ def granted_record(request: RequestedName, revision: int, time_ms: int, until_ms
         create_time_ms=time_ms,
         expire_time_ms=until_ms,
         granted_until_ms=until_ms,
-        # A record does not keep the `ttl_ms`, so that of a reservation cannot rebuild its request.
+        # The fingerprint of a permanent name can be computed from the record's fields. That of a
+        # reservation must be stored, because no field has the requested `ttl_ms`.
         fingerprint=b"" if request.ttl_ms == PERMANENT else fingerprint_of_request(request),
     )

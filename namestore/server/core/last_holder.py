@@ -38,7 +38,10 @@ def last_holding(txn: Transaction, name: str, row: HolderRow) -> Record | HeldBa
 def _last_rows(
     txn: Transaction, name: str
 ) -> tuple[Record | HeldBack | None, tuple[HolderRow, ...]]:
-    """The hold-back or the pending record of a name, and the rows that had the name last."""
+    """The hold-back or the pending record of a name, and the rows that had the name last.
+
+    Returns `(None, ())` if there is neither, or if staff are taking the name away for good.
+    """
     hold_back = txn.held_back(name)
     if hold_back is not None and hold_back.owner and hold_back.until_ms > txn.time_ms:
         return hold_back, (HolderRow(hold_back.owner, hold_back.database, hold_back.written),)
