@@ -15,17 +15,22 @@ class StepProgress:
 
     def __init__(self, say: Say, title: str, total: int = 0) -> None:
         self._say, self._title, self._total = say, title, total
-        self._start = self._said = monotonic()
+        self._start = self._said_at = monotonic()
         self._done = 0
 
     def advance(self, count: int) -> None:
         """Adds finished work, and reports it every few seconds."""
         self._done += count
-        if not self._done or (now := monotonic()) < self._said + _EVERY_SECONDS:
+        if not self._done:
             return
-        self._said, text = now, f"{self._title}: {self._done:,}"
-        if self._total >= self._done:
-            seconds = (now - self._start) * (self._total / self._done - 1)
+        now = monotonic()
+        if now < self._said_at + _EVERY_SECONDS:
+            return
+        self._said_at = now
+        text = f"{self._title}: {self._done:,}"
+        if self._total >= self._done:  # an unknown total is 0
+            elapsed = now - self._start
+            seconds = elapsed * (self._total / self._done - 1)
             duration = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} min"
             text += f" of {self._total:,}, about {duration} left"
         self._say(text)
