@@ -55,19 +55,31 @@ class Purger:
         self._step_at = math.inf
         self._seams.background(self._seams.state.flush, self._purge_log)
 
-    def _purge_log(self, flushed: Exception | None) -> None:
-        """Rewrites only the newest file, because the Raft thread waits. Older ones are removed."""
-        if isinstance(flushed, Exception):
-            raise flushed
+    def _purge_log(self, flush_error: Exception | None) -> None:
+        """Removes the entries up to `_index` from the log's files, or flushes and tries again.
+
+        The Raft thread waits for this, so it copies as little as it can. An older file is removed
+        whole, and `_index` first grows to its last entry. Only the newest file is rewritten.
+        """
+        if isinstance(flush_error, Exception):
+            raise flush_error
         log = self._seams.log
-        end = log.file_end(self._index)
-        if (end or 0) > self._index or self._index > self._droppable_through():
-            # Others need time for the rest of that file, or a follower fetches an older snapshot.
-            self._index = min(end or self._index, max(self._index, self._seams.state.durable_index))
+        # The last entry of the file that has `_index`. None: that file is the newest one.
+        file_end = log.file_end(self._index)
+        if (file_end or 0) > self._index or self._index > self._droppable_through():
+            # There are two reasons to wait, and both pass:
+            # - An older file has entries after `_index`. Followers and the continuous backup get
+            #   time to read them, too. `_index` grows as far as the state is flushed, and stops at
+            #   `file_end`, which new writes do not move. In the newest file, `_index` stays.
+            # - A follower fetches a snapshot from before `_index`, and needs the entries after
+            #   it. The leader withdraws that snapshot when it has been unused for a while.
+            self._index = min(
+                file_end or self._index, max(self._index, self._seams.state.durable_index)
+            )
             self._later(self._flush, self._timing.before_purge)
             return
         log.drop_through(self._index)
-        if end is None:
+        if file_end is None:  # the newest file cannot be removed, so copy the entries that remain
             log.rewrite()
         log.sync()
         self._purge_state()
