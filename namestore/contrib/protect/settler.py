@@ -59,6 +59,7 @@ _TICK_SECONDS = 0.05
 _RETRY_SECONDS = 2.0
 # In place of a transaction's number, for the ids that need not wait for one.
 _ENDED = 0
+_FIND_IDS = "SELECT id FROM namestore_claims WHERE id = ANY (%s)"
 _UNPROTECTED = "no column is protected; run namestore-cli protect"
 
 _log = logging.getLogger("namestore.agent")
@@ -94,6 +95,8 @@ class AgentConnection:
     async def transaction(self) -> AsyncIterator[tuple[_Connection, Settings]]:
         """Begins a transaction in namestore's schemas, and reads the settings anew.
 
+        It yields the connection and the settings, and commits at the end of the block.
+
         Raises:
             ConfigError: The database has no protected column, or is not to be served.
             psycopg.Error: As for any statement.
@@ -106,10 +109,13 @@ class AgentConnection:
                 yield connection, self.settings
                 await connection.execute("COMMIT")
             except BaseException as error:
-                if isinstance(error, ConfigError):  # the connection works, and can be kept
+                if isinstance(error, ConfigError):
+                    # The database is not to be served, but the connection works, and can be kept.
                     self.settings = None
                     await connection.execute("ROLLBACK")
-                else:  # after an error or a cancel, the connection's state is unknown
+                else:
+                    # After another error or a cancel, the connection's state is unknown, so it is
+                    # replaced. If it was still open, only the statement has failed.
                     self.is_reachable = self._connection is not None and not self._connection.closed
                     await self.close()
                 raise
@@ -126,6 +132,8 @@ class AgentConnection:
 
     async def _begin(self) -> _Connection:
         """Begins a transaction on the present connection if it works, or else on a new one."""
+        # Tasks use the connection in turn, so without the timeout, one blocked statement would
+        # hold up all of them for good.
         begin = f"BEGIN; {schema.BEGIN_SAFELY}; SET LOCAL statement_timeout = '30s'"
         if self._connection is not None and not self._must_reconnect:
             with suppress(psycopg.OperationalError):  # the server may have restarted since
@@ -140,13 +148,13 @@ class AgentConnection:
     async def _enter(self, connection: _Connection) -> Settings:
         """Puts the schemas into the search path, and returns the settings; see schema.py.
 
-        It also sets `fingerprint` and `copy`, even if it then raises `ConfigError` because the
-        agent must not serve this database.
+        It raises `ConfigError` if the agent must not serve this database. Even then, it sets
+        `fingerprint`, and for a restored dump also `copy`, so that the agent can report them.
         """
         self.copy = None
         query = f"SELECT {schema.FINGERPRINT}, * FROM ({schema.OWNERS}) AS owners"
-        ((self.fingerprint, *owners),) = await rows_of(connection, query)
-        if not schema.is_installed(*owners):
+        ((self.fingerprint, role, schema_owner),) = await rows_of(connection, query)
+        if not schema.is_installed(role, schema_owner):
             raise ConfigError(_UNPROTECTED)
         await connection.execute(schema.ENTER)
         ((*stored, is_standby),) = await rows_of(
@@ -183,11 +191,11 @@ class Settler:
         self._names = names
         # The ids to settle, by the number of their transaction.
         self._watched: defaultdict[int, set[str]] = defaultdict(set)
-        self._has_work = asyncio.Event()
+        self._has_work = asyncio.Event()  # wakes `keep_settling`
         self._sweep_at = 0.0  # when the next sweep is due
         self.gaps: list[str] = []
         self.record: Record | None = None
-        self._has_swept = asyncio.Event()
+        self._has_swept = asyncio.Event()  # wakes `next_sweep`
         self._other_servers: dict[str, str] = {}  # for the next report, with their descriptions
         self._first_sweep: datetime | None = None  # of this server, by the registry's clock
         self.server = self.rivalry = self.failure = ""
@@ -200,9 +208,10 @@ class Settler:
         return sum(map(len, self._watched.values()))
 
     def watch(self, server: str, claim_ids: Iterable[str], *, have_ended: bool = False) -> None:
-        """Has claims settled once their transactions have ended on `server`.
+        """Queues claims, which are settled once their transactions have ended on `server`.
 
-        With `have_ended`, the caller knows that they have, so they wait for no transaction.
+        With `have_ended`, the claims wait for no transaction. If `server` is not the one that the
+        agent serves now, the claims are left to a sweep.
         """
         if server != self.server:
             # After a failover, the numbers of the transactions mean nothing on the new server. Only
@@ -246,13 +255,15 @@ class Settler:
     async def keep_sweeping(self) -> None:
         """Sweeps regularly, and earlier after `sweep_soon`, until it is cancelled."""
         while True:
+            # Set before the sweep, so as not to overwrite a `sweep_soon` during the sweep.
             self._sweep_at = time.monotonic() + self._sweep_seconds
             try:
                 self.record = await self._sweep()
             except (NamestoreError, psycopg.Error) as error:
                 self.record = None
                 self._failed(error)
-                if isinstance(error, WrongDatabase):  # by now, the URL may lead to the successor
+                if isinstance(error, WrongDatabase):
+                    # Another database has the label now. A new connection may lead to that one.
                     self._database.reconnect()
             self._has_swept.set()  # wakes those who wait in `next_sweep` now, and no later ones
             self._has_swept.clear()
@@ -272,50 +283,33 @@ class Settler:
     async def _settle_some(self) -> int:
         """Settles one batch of the claims whose transactions have ended. Returns its size."""
         async with self._database.transaction() as (connection, settings):
-            self.notice_server()
-            # This must come before the search for the ids. In the other order, a transaction could
-            # commit in between, and its claims would be rolled back.
-            ended = await _values(
-                connection,
-                "SELECT xact FROM unnest(%s::bigint[]) AS xact WHERE xact = %s "
-                "OR pg_visible_in_snapshot(xact::text::xid8, pg_current_snapshot())",
-                list(self._watched),
-                _ENDED,
-            )
+            self.notice_server()  # after a restart, this drops the former server's transactions
+            # First see which transactions have ended, and only then look for their ids. In the
+            # other order, one could commit in between, and its claims would be rolled back.
+            ended = await _ended_among(connection, list(self._watched))
             # Small transactions first, so that sign-ups do not wait for a COPY.
-            groups = sorted((self._watched[xact] for xact in ended), key=len)
-            batch = set(islice(chain.from_iterable(groups), BATCH_REQUESTS_MAX))
+            ids_of_ended = sorted((self._watched[transaction] for transaction in ended), key=len)
+            batch = set(islice(chain.from_iterable(ids_of_ended), BATCH_REQUESTS_MAX))
             if not batch:
                 return 0
-            query = "SELECT id FROM namestore_claims WHERE id = ANY (%s)"
-            # The application may commit without waiting for the disk. If the agent settled such a
-            # deletion, a crash could bring the row back after its name was freed. Locking the ids
-            # is a write, so the commit of this transaction waits until all earlier ones are on
-            # disk.
-            await connection.execute(COMMIT_SYNCHRONOUSLY)
-            committed = await _values(connection, f"{query} FOR KEY SHARE", list(batch))
+            committed = await _committed_among(connection, list(batch))
         rolled_back = list(batch.difference(committed))
-        if committed or rolled_back:
-            settled = await self._claims.settle(
-                settings.database,
-                committed=committed,
-                rolled_back=rolled_back,
-                identity=settings.server,
-            )
-            # For the metric, count only the claims that no other agent had settled.
-            undone = len(set(settled).intersection(rolled_back))
-            self.settled.update(committed=len(settled) - undone, rolled_back=undone)
-        if committed:
+        newly_settled = await self._claims.settle(
+            settings.database,
+            committed=committed,
+            rolled_back=rolled_back,
+            identity=settings.server,
+        )
+        # For the metric, count only the claims that no other agent had settled.
+        rollbacks = len(set(newly_settled).intersection(rolled_back))
+        self.settled.update(committed=len(newly_settled) - rollbacks, rolled_back=rollbacks)
+        if committed:  # only now, because a sweep rolls back an open claim whose id is missing
             async with self._database.transaction() as (connection, _):
-                # Another agent may have locked the same ids. Any that remain go in a later sweep.
-                await connection.execute(
-                    f"DELETE FROM namestore_claims WHERE id IN ({query} FOR UPDATE SKIP LOCKED)",
-                    [committed],
-                )
-        for xact in ended:
-            self._watched[xact] -= batch
-            if not self._watched[xact]:
-                del self._watched[xact]
+                await _delete_ids(connection, committed)
+        for transaction in ended:
+            self._watched[transaction] -= batch
+            if not self._watched[transaction]:
+                del self._watched[transaction]
         return len(batch)
 
     async def _sweep(self) -> Record | None:
@@ -325,21 +319,24 @@ class Settler:
         """
         try:
             async with self._database.transaction() as (connection, settings):
-                await connection.execute("SELECT follow()")  # notices migrations
+                # Brings the protected columns' rules up to date with migrations, such as a rename.
+                await connection.execute("SELECT follow()")
                 gaps = await _values(connection, "SELECT gaps()")
-                subscribing = await rows_of(
+                replicated_tables = await rows_of(
                     connection,
                     "SELECT tab::text, namespace, home FROM rules WHERE is_subscribed(tab)",
                 )
                 await _delete_leftovers(connection)
         except ConfigError as error:  # such as a database that is not protected yet
             self._set_gaps([error.message])
-            self.failure = ""
+            self.failure = ""  # this counts as a gap, and not as a failed sweep
             self.sweep_soon()
             return None
-        for table, namespace, home in subscribing:
-            if why := replication.problem(await self._names.get_namespace(namespace), home):
-                gaps.append(f"{table}: {why}")
+        # A table that receives another database's rows needs --home, and a policy with a hold-back.
+        # `gaps()` cannot check the policy, which is at the registry.
+        for table, namespace, home in replicated_tables:
+            if problem := replication.problem(await self._names.get_namespace(namespace), home):
+                gaps.append(f"{table}: {problem}")
         self._set_gaps(gaps)
         record = await self._report_and_watch_claims(settings.database)
         if self.failure:
@@ -352,32 +349,39 @@ class Settler:
 
         A claim whose id is in the table has committed. Any other claim is *doubtful*: its
         transaction may still run, may have rolled back, or may belong to another server.
+
+        Returns the registry's record of the label.
         """
-        listed = await self._claims.list(label)
+        # List first. A claim made after `newest_transaction` was read could otherwise look lost.
+        open_claims = await self._claims.list(label)
         async with self._database.transaction() as (connection, settings):
-            self.notice_server()
-            place = f"{connection.info.host}:{connection.info.port}, served"
+            self.notice_server()  # so that `watch` accepts claims for this server
+            place = f"{connection.info.host}:{connection.info.port}, served"  # shown to operators
             committed = set(await _values(connection, "SELECT id FROM namestore_claims"))
             namespaces = await _values(connection, "SELECT DISTINCT namespace FROM rules")
-            missing = [each.claim_id for each in listed if each.claim_id not in committed]
-            # Ids of another form belong to the fields, which have their own table and sweep.
+            missing = [each.claim_id for each in open_claims if each.claim_id not in committed]
+            # Ids of another form are from Django or SQLAlchemy fields, which sweep by themselves.
             doubtful = [claim_id for claim_id in missing if CLAIM_ID.fullmatch(claim_id)]
             if doubtful:  # only then, because taking a transaction number writes to the database
-                (newest,) = await _values(connection, "SELECT pg_current_xact_id()::text::bigint")
+                query = "SELECT pg_current_xact_id()::text::bigint"
+                (newest_transaction,) = await _values(connection, query)
         record = await self._report_sweep(settings, namespaces, place)
-        if record.is_closed:  # it opens only after comparisons, and those start after a sweep
+        if record.is_closed:
+            # The registry refuses writes until the agents have compared all rows with it, and a
+            # comparison starts only after a sweep.
             self.sweep_soon()
         self.watch(settings.server, committed, have_ended=True)
         # Another server's open transactions are unknown here, and look as if they had rolled back.
         # So doubtful claims wait while there is another server. They were listed before the report,
-        # so its answer includes the server of each of them.
-        if len(record.servers) == 1:
+        # so `record.servers` includes the server of each of them.
+        is_only_server = len(record.servers) == 1
+        if is_only_server:
             for claim_id in doubtful:
                 # Two kinds of claim have no transaction here to wait for. One was made by the
                 # database that this one has replaced. The other has a number that this server has
                 # not reached, because a crash or a failover has lost its transaction.
                 is_inherited = _identity_in(claim_id) != settings.identity
-                is_lost = _transaction_of(claim_id) > newest
+                is_lost = _transaction_of(claim_id) > newest_transaction
                 self.watch(settings.server, [claim_id], have_ended=is_inherited or is_lost)
         self._note_rivals(record, settings.server)
         return record
@@ -386,16 +390,18 @@ class Settler:
         """Tells the registry that a sweep has succeeded, and which servers the agent has seen.
 
         `namespaces` are those of the protected columns. `place` says where the own server is.
+        Returns the registry's record of the label.
         """
-        # A restored registry may have forgotten a namespace, so send those that its last answer
-        # lacked. Sending all could bring back one that `unprotect` has removed just now.
+        # The record lists the namespaces that the label uses. A registry that was restored from a
+        # backup may have forgotten one, so send those that the last sweep's record lacked. Sending
+        # all could bring back one that `unprotect` has removed just now.
         forgotten = []
         if self.record:
             known = {each.name for each in self.record.namespaces if each.has_agent}
             forgotten = [each for each in namespaces if each not in known]
         servers = {settings.server: _description(place)}
         for server, description in self._other_servers.items():
-            # The database may have been replaced since that server was seen.
+            # Skip the server of a database that has been replaced since the agent saw that server.
             if database_in(server) == database_in(settings.server):
                 servers.setdefault(server, description)
         self._other_servers = {}
@@ -403,7 +409,7 @@ class Settler:
             settings.database,
             settings.server,
             swept=True,
-            uses=dict.fromkeys(forgotten, ()),
+            uses=dict.fromkeys(forgotten, ()),  # each namespace, without prefixes of owners
             servers=servers,
             sweep_interval=self._sweep_seconds,
             gaps=len(self.gaps),
@@ -415,12 +421,13 @@ class Settler:
         After a restart or a failover, the record lists the former server for three more sweeps.
         That is normal. So a server is a rival only if it was seen after the first sweep of `own`.
         """
-        self._first_sweep = self._first_sweep or record.last_sweep or record.create_time
+        if self._first_sweep is None:  # so the sweep that was just reported is the first
+            self._first_sweep = record.last_sweep or record.create_time
         rivalry = ""
-        for each in record.servers:
-            if each.identity != own and each.time > self._first_sweep:
+        for seen in record.servers:
+            if seen.identity != own and seen.time > self._first_sweep:
                 rivalry = (
-                    f"this agent serves {own}, but the database also has the server {each.identity}"
+                    f"this agent serves {own}, but the database also has the server {seen.identity}"
                     "; stop the one that is a copy or a former primary, and its agents"
                 )
         if rivalry and rivalry != self.rivalry:
@@ -432,7 +439,8 @@ class Settler:
         for gap in gaps:
             if gap in self.gaps:
                 continue
-            if gap == _UNPROTECTED and not self.swept_at:  # agents start before `protect`
+            if gap == _UNPROTECTED and not self.swept_at:
+                # No error at first, because agents are started before the first `protect`.
                 _log.info("waiting: %s", gap)
             else:
                 _log.error("gap: %s", gap)
@@ -453,14 +461,46 @@ def _description(place: str) -> str:
     return f"{place} by the agent on {socket.gethostname()}"[:DESCRIPTION_CHARS_MAX]
 
 
+async def _ended_among(connection: _Connection, transactions: list[int]) -> list[int]:
+    """Returns the transactions that have committed or rolled back. `_ENDED` always counts."""
+    return await _values(
+        connection,
+        "SELECT xact FROM unnest(%s::bigint[]) AS xact WHERE xact = %s "
+        "OR pg_visible_in_snapshot(xact::text::xid8, pg_current_snapshot())",
+        transactions,
+        _ENDED,
+    )
+
+
+async def _committed_among(connection: _Connection, claim_ids: list[str]) -> list[str]:
+    """Returns the ids that are in the table. Once this transaction commits, they are on disk.
+
+    The application may commit without waiting for the disk. If the agent settled such a deletion, a
+    crash could bring the row back after its name was freed. So this locks the ids, which is a
+    write. The commit of a write waits until it is on disk, together with all earlier commits.
+    """
+    await connection.execute(COMMIT_SYNCHRONOUSLY)
+    return await _values(connection, f"{_FIND_IDS} FOR KEY SHARE", claim_ids)
+
+
+async def _delete_ids(connection: _Connection, claim_ids: list[str]) -> None:
+    """Deletes the ids of settled claims. Any that another agent has locked go in a later sweep."""
+    await connection.execute(
+        f"DELETE FROM namestore_claims WHERE id IN ({_FIND_IDS} FOR UPDATE SKIP LOCKED)",
+        [claim_ids],
+    )
+
+
 async def _delete_leftovers(connection: _Connection) -> None:
     """Deletes the rows that triggers have written, and that are no longer needed."""
-    # The triggers' queue. Only what ended transactions have left in it is visible here.
+    # `changes` is the triggers' queue. Only what ended transactions have left in it is visible
+    # here. DELETE has no LIMIT and no SKIP LOCKED, so a subquery picks the rows by their `ctid`.
     await connection.execute(
         "DELETE FROM changes WHERE ctid = ANY "
         "(ARRAY(SELECT ctid FROM changes LIMIT 1000000 FOR UPDATE SKIP LOCKED))"
     )
-    # Replication asks for a comparison with these rows, and one row for each rule is enough.
+    # A row in `arrivals` says that replication has changed a name in a protected column, so that
+    # all rows must be compared with the registry. One row for each column is enough.
     await connection.execute(
         "DELETE FROM arrivals WHERE (rule, xact) NOT IN "
         "(SELECT DISTINCT ON (rule) rule, xact FROM arrivals)"

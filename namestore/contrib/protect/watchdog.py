@@ -30,14 +30,16 @@ _KILL_SECONDS = 30.0
 
 async def keep_watched(listeners: Sequence[int]) -> None:
     """Runs the watchdog for the descriptors of listening sockets, until it is cancelled."""
+    # With -I and -S, Python runs this file without the environment's paths and without packages.
     command = sys.executable, "-I", "-S", __file__, str(os.getpid()), *map(str, listeners)
     while True:  # starts another watchdog if something has killed this one
+        # In its own session, it does not get the signals of the agent's terminal, such as Ctrl-C.
         process = await asyncio.create_subprocess_exec(
             *command, stdin=asyncio.subprocess.PIPE, pass_fds=listeners, start_new_session=True
         )
         try:
             while process.stdin is not None and process.returncode is None:
-                process.stdin.write(b".")
+                process.stdin.write(b".")  # a beat
                 await asyncio.sleep(_BEAT_SECONDS)
         finally:
             with suppress(ProcessLookupError):
@@ -50,13 +52,16 @@ def _watch(agent: int, *descriptors: int) -> None:
     listeners = [socket.socket(fileno=each) for each in descriptors]
     for listener in listeners:
         listener.setblocking(False)
-    heard = time.monotonic()
+    last_beat_at = time.monotonic()
     while True:
-        silence = time.monotonic() - heard
-        if select.select([sys.stdin], [], [], 0.05)[0]:
+        # Measure first, and then look for beats. In the other order, a delay of the watchdog itself
+        # between the two steps would count as the agent's silence.
+        silence = time.monotonic() - last_beat_at
+        readable, _, _ = select.select([sys.stdin], [], [], 0.05)
+        if readable:
             if not os.read(sys.stdin.fileno(), 4096):  # the agent's end of the pipe is closed
                 return
-            heard = time.monotonic()
+            last_beat_at = time.monotonic()
         elif silence > _KILL_SECONDS:
             # Kill before logging: if the agent hangs because its log is full, so would this.
             os.kill(agent, signal.SIGKILL)
@@ -65,9 +70,10 @@ def _watch(agent: int, *descriptors: int) -> None:
             sys.exit(f"the agent did not run for {silence:.0f} s, so its watchdog has killed it")
         elif silence > _TURN_AWAY_SECONDS:
             for listener in listeners:
-                with suppress(OSError):  # no further connection waits
+                with suppress(OSError):  # `accept` raises once no further connection waits
                     while True:
-                        listener.accept()[0].close()
+                        connection, _ = listener.accept()
+                        connection.close()
 
 
 if __name__ == "__main__":

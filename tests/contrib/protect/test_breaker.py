@@ -14,7 +14,7 @@ class FakeCall:
 
     outage: str = ""
     partner: FakeCall | None = None
-    is_unsure: bool = False
+    has_unanswered_claim: bool = False
     has_reached_registry: bool = False
     begun: asyncio.Event = field(default_factory=asyncio.Event)
 
