@@ -235,6 +235,10 @@ class RegistryModel:
         """Ends an entry. One that closed the registry skips revisions. Its time may be set."""
         self.revision, self.last_entry_ms = max(self.revision, self.resumed_at), self.time_ms
         if self.sets_time:
+            # A hold-back that has ended does not return if the time is set back.
+            for name, left in self.left.items():
+                if left.until_ms <= self.time_ms:
+                    self.left[name] = left._replace(until_ms=0)
             self.set_back_ms += max(0, self.time_ms - self.time_set_ms)
             self.time_ms, self.sets_time = self.time_set_ms, False
 
