@@ -93,13 +93,15 @@ class AgentConnection:
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[tuple[_Connection, Settings]]:
-        """Begins a transaction in namestore's schemas, and reads the settings anew.
+        """Runs the `async with` block in a transaction, while other tasks wait for their turn.
 
-        It yields the connection and the settings, and commits at the end of the block.
+        It puts namestore's schemas into the search path, and reads `settings` anew from the
+        database. It yields the connection and those settings, and commits at the end of the block.
 
         Raises:
-            ConfigError: The database has no protected column, or is not to be served.
-            psycopg.Error: As for any statement.
+            ConfigError: The agent must not serve this database, because it has no protected column,
+                or is a standby or a restored dump, for example.
+            psycopg.Error: A statement or the connection has failed.
         """
         async with self._turn:
             try:
@@ -114,8 +116,9 @@ class AgentConnection:
                     self.settings = None
                     await connection.execute("ROLLBACK")
                 else:
-                    # After another error or a cancel, the connection's state is unknown, so it is
-                    # replaced. If it was still open, only the statement has failed.
+                    # After any other error or a cancel, the connection's state is unknown. Close
+                    # it, so that the next transaction connects anew. If the connection was still
+                    # open, only a statement has failed, and the database counts as reachable.
                     self.is_reachable = self._connection is not None and not self._connection.closed
                     await self.close()
                 raise
@@ -131,9 +134,9 @@ class AgentConnection:
             await connection.close()
 
     async def _begin(self) -> _Connection:
-        """Begins a transaction on the present connection if it works, or else on a new one."""
-        # Tasks use the connection in turn, so without the timeout, one blocked statement would
-        # hold up all of them for good.
+        """Begins a transaction, and returns its connection. It connects anew if that is needed."""
+        # All tasks share this connection. Without the timeout, one blocked statement could make
+        # them all wait forever.
         begin = f"BEGIN; {schema.BEGIN_SAFELY}; SET LOCAL statement_timeout = '30s'"
         if self._connection is not None and not self._must_reconnect:
             with suppress(psycopg.OperationalError):  # the server may have restarted since
@@ -146,14 +149,17 @@ class AgentConnection:
         return self._connection
 
     async def _enter(self, connection: _Connection) -> Settings:
-        """Puts the schemas into the search path, and returns the settings; see schema.py.
+        """Adds namestore's schemas to the search path, and returns the settings stored there.
 
-        It raises `ConfigError` if the agent must not serve this database. Even then, it sets
-        `fingerprint`, and for a restored dump also `copy`, so that the agent can report them.
+        It raises `ConfigError` if the agent must not serve this database. Before it raises, it sets
+        `fingerprint`, which the agent shows to refused callers. If the database was restored from a
+        dump, it also stores the settings in `copy`, so that the agent can report the restored
+        database to the registry.
         """
         self.copy = None
         query = f"SELECT {schema.FINGERPRINT}, * FROM ({schema.OWNERS}) AS owners"
         ((self.fingerprint, role, schema_owner),) = await rows_of(connection, query)
+        # `is_installed` raises if the schema belongs to another role, whose code must not run here.
         if not schema.is_installed(role, schema_owner):
             raise ConfigError(_UNPROTECTED)
         await connection.execute(schema.ENTER)
@@ -208,14 +214,18 @@ class Settler:
         return sum(map(len, self._watched.values()))
 
     def watch(self, server: str, claim_ids: Iterable[str], *, have_ended: bool = False) -> None:
-        """Queues claims, which are settled once their transactions have ended on `server`.
+        """Queues claims, to be settled once their transactions have ended.
 
-        With `have_ended`, the claims wait for no transaction. If `server` is not the one that the
-        agent serves now, the claims are left to a sweep.
+        Args:
+            server: The server on which the transactions ran. If the agent now serves another
+                server, nothing is queued, and a sweep finds the claims instead.
+            claim_ids: The ids of the claims. Each contains the number of its transaction.
+            have_ended: True if the transactions are known to have ended, so that the claims can be
+                settled without waiting.
         """
         if server != self.server:
-            # After a failover, the numbers of the transactions mean nothing on the new server. Only
-            # a sweep can decide these claims.
+            # After a failover, the former server's transaction numbers mean nothing on the new
+            # server, so the agent cannot wait for those transactions.
             self.sweep_soon()
             return
         for claim_id in claim_ids:
@@ -255,7 +265,8 @@ class Settler:
     async def keep_sweeping(self) -> None:
         """Sweeps regularly, and earlier after `sweep_soon`, until it is cancelled."""
         while True:
-            # Set before the sweep, so as not to overwrite a `sweep_soon` during the sweep.
+            # Schedule the next sweep before this one runs. Doing it afterwards would undo any
+            # `sweep_soon` that is called meanwhile.
             self._sweep_at = time.monotonic() + self._sweep_seconds
             try:
                 self.record = await self._sweep()
@@ -263,11 +274,12 @@ class Settler:
                 self.record = None
                 self._failed(error)
                 if isinstance(error, WrongDatabase):
-                    # Another database has the label now. A new connection may lead to that one.
+                    # The registry has given this label to another database, such as a restored
+                    # dump. The URL may lead to that database by now, so connect anew.
                     self._database.reconnect()
-            self._has_swept.set()  # wakes those who wait in `next_sweep` now, and no later ones
-            self._has_swept.clear()
-            # It sleeps in short steps, because `sweep_soon` can move the time.
+            self._has_swept.set()  # wakes the tasks that are waiting in `next_sweep`
+            self._has_swept.clear()  # later callers wait for the following sweep
+            # Sleep in short steps, because `sweep_soon` can bring `_sweep_at` forward.
             while (seconds_left := self._sweep_at - time.monotonic()) > 0:  # noqa: ASYNC110
                 await asyncio.sleep(min(seconds_left, _RETRY_SECONDS / 4))
 
@@ -281,13 +293,17 @@ class Settler:
             self._failed(error)
 
     async def _settle_some(self) -> int:
-        """Settles one batch of the claims whose transactions have ended. Returns its size."""
+        """Settles one batch of watched claims whose transactions have ended.
+
+        Returns the number of claims in the batch, which is 0 if no claim is ready.
+        """
         async with self._database.transaction() as (connection, settings):
             self.notice_server()  # after a restart, this drops the former server's transactions
             # First see which transactions have ended, and only then look for their ids. In the
-            # other order, one could commit in between, and its claims would be rolled back.
+            # other order, a transaction could commit between the two steps, and its claims would
+            # wrongly be rolled back.
             ended = await _ended_among(connection, list(self._watched))
-            # Small transactions first, so that sign-ups do not wait for a COPY.
+            # Take small transactions first, so that a sign-up does not wait for a bulk load.
             ids_of_ended = sorted((self._watched[transaction] for transaction in ended), key=len)
             batch = set(islice(chain.from_iterable(ids_of_ended), BATCH_REQUESTS_MAX))
             if not batch:
@@ -303,9 +319,12 @@ class Settler:
         # For the metric, count only the claims that no other agent had settled.
         rollbacks = len(set(newly_settled).intersection(rolled_back))
         self.settled.update(committed=len(newly_settled) - rollbacks, rolled_back=rollbacks)
-        if committed:  # only now, because a sweep rolls back an open claim whose id is missing
+        # Delete the ids only after settling. If the agent were killed with an id deleted and its
+        # claim still open, a sweep would roll that claim back.
+        if committed:
             async with self._database.transaction() as (connection, _):
                 await _delete_ids(connection, committed)
+        # Stop watching the settled claims. Those that did not fit into the batch remain.
         for transaction in ended:
             self._watched[transaction] -= batch
             if not self._watched[transaction]:
@@ -313,13 +332,15 @@ class Settler:
         return len(batch)
 
     async def _sweep(self) -> Record | None:
-        """Looks for gaps, reports to the registry, and watches the claims that are still open.
+        """Makes one sweep: looks for gaps, reports to the registry, and watches all open claims.
 
-        Returns the registry's record of the label, or None if the database is not to be served.
+        Returns what the registry knows about this database's label. Returns None if the agent must
+        not serve the database, as when no column is protected yet.
         """
         try:
             async with self._database.transaction() as (connection, settings):
-                # Brings the protected columns' rules up to date with migrations, such as a rename.
+                # The table `rules` has a row for each protected column. `follow()` updates those
+                # rows after a migration, such as one that has renamed the column.
                 await connection.execute("SELECT follow()")
                 gaps = await _values(connection, "SELECT gaps()")
                 replicated_tables = await rows_of(
@@ -332,8 +353,10 @@ class Settler:
             self.failure = ""  # this counts as a gap, and not as a failed sweep
             self.sweep_soon()
             return None
-        # A table that receives another database's rows needs --home, and a policy with a hold-back.
-        # `gaps()` cannot check the policy, which is at the registry.
+        # A table that receives rows by logical replication has two more requirements. Its `home`
+        # must say which rows belong to this database. And its namespace's policy must hold released
+        # names back for a while. The policy is stored at the registry, so the SQL function `gaps()`
+        # cannot check it.
         for table, namespace, home in replicated_tables:
             if problem := replication.problem(await self._names.get_namespace(namespace), home):
                 gaps.append(f"{table}: {problem}")
@@ -345,14 +368,16 @@ class Settler:
         return record
 
     async def _report_and_watch_claims(self, label: str) -> Record:
-        """Reports the sweep, and watches every claim that a killed agent may have left open.
+        """Reports the sweep to the registry, and queues the open claims of `label` for settling.
 
-        A claim whose id is in the table has committed. Any other claim is *doubtful*: its
-        transaction may still run, may have rolled back, or may belong to another server.
+        This finds the claims that a killed agent has left open. A claim whose id is in the table
+        `namestore_claims` has committed. Any other claim is *doubtful*: its transaction may still
+        run, may have rolled back, or may belong to another server.
 
-        Returns the registry's record of the label.
+        Returns the registry's answer to the report, which lists the label's servers.
         """
-        # List first. A claim made after `newest_transaction` was read could otherwise look lost.
+        # List the claims before reading `newest_transaction`. Otherwise, a claim made between the
+        # two steps would have a higher number, and `is_lost` below would wrongly be true.
         open_claims = await self._claims.list(label)
         async with self._database.transaction() as (connection, settings):
             self.notice_server()  # so that `watch` accepts claims for this server
@@ -362,24 +387,29 @@ class Settler:
             missing = [each.claim_id for each in open_claims if each.claim_id not in committed]
             # Ids of another form are from Django or SQLAlchemy fields, which sweep by themselves.
             doubtful = [claim_id for claim_id in missing if CLAIM_ID.fullmatch(claim_id)]
-            if doubtful:  # only then, because taking a transaction number writes to the database
+            # Take a new transaction number, which is higher than all that this server has used.
+            # That writes to the database, so do it only if the number is needed.
+            if doubtful:
                 query = "SELECT pg_current_xact_id()::text::bigint"
                 (newest_transaction,) = await _values(connection, query)
         record = await self._report_sweep(settings, namespaces, place)
         if record.is_closed:
-            # The registry refuses writes until the agents have compared all rows with it, and a
-            # comparison starts only after a sweep.
+            # A closed registry refuses writes until the agents have compared all rows with it. A
+            # comparison starts only after a sweep, so sweep again soon.
             self.sweep_soon()
         self.watch(settings.server, committed, have_ended=True)
-        # Another server's open transactions are unknown here, and look as if they had rolled back.
-        # So doubtful claims wait while there is another server. They were listed before the report,
-        # so `record.servers` includes the server of each of them.
+        # A transaction that is running on another server is invisible here, and would look rolled
+        # back. So doubtful claims are left open while the label has another server. The claims were
+        # listed before the report, so `record.servers` includes every server that has made one of
+        # them.
         is_only_server = len(record.servers) == 1
         if is_only_server:
             for claim_id in doubtful:
-                # Two kinds of claim have no transaction here to wait for. One was made by the
-                # database that this one has replaced. The other has a number that this server has
-                # not reached, because a crash or a failover has lost its transaction.
+                # Usually the claim waits for its transaction to end. But two kinds of claim have no
+                # transaction on this server, and are settled at once. An inherited claim was made
+                # by an earlier database with this label, which this database has replaced. A lost
+                # claim has a transaction number that this server has not reached, because a crash
+                # or a failover has lost the transaction.
                 is_inherited = _identity_in(claim_id) != settings.identity
                 is_lost = _transaction_of(claim_id) > newest_transaction
                 self.watch(settings.server, [claim_id], have_ended=is_inherited or is_lost)
@@ -389,19 +419,27 @@ class Settler:
     async def _report_sweep(self, settings: Settings, namespaces: list[str], place: str) -> Record:
         """Tells the registry that a sweep has succeeded, and which servers the agent has seen.
 
-        `namespaces` are those of the protected columns. `place` says where the own server is.
-        Returns the registry's record of the label.
+        Args:
+            settings: The settings that the sweep has read, with the label and the server.
+            namespaces: The namespaces of the database's protected columns.
+            place: The host and port of the server that this agent serves, to show to operators.
+
+        Returns:
+            What the registry now knows about this database's label.
         """
-        # The record lists the namespaces that the label uses. A registry that was restored from a
-        # backup may have forgotten one, so send those that the last sweep's record lacked. Sending
-        # all could bring back one that `unprotect` has removed just now.
+        # The registry keeps a list of the namespaces that this database protects. If the registry
+        # was restored from a backup, the list may lack some. Send only those that were missing in
+        # the answer to the last sweep, `self.record`. Sending all of them could add a namespace
+        # again that `unprotect` has removed just now.
         forgotten = []
         if self.record:
             known = {each.name for each in self.record.namespaces if each.has_agent}
             forgotten = [each for each in namespaces if each not in known]
         servers = {settings.server: _description(place)}
         for server, description in self._other_servers.items():
-            # Skip the server of a database that has been replaced since the agent saw that server.
+            # `_other_servers` are servers whose calls the agent has refused. Report them only if
+            # they have the same database as the served server. They may not, if that database was
+            # replaced by a restored dump since their call.
             if database_in(server) == database_in(settings.server):
                 servers.setdefault(server, description)
         self._other_servers = {}
@@ -409,17 +447,19 @@ class Settler:
             settings.database,
             settings.server,
             swept=True,
-            uses=dict.fromkeys(forgotten, ()),  # each namespace, without prefixes of owners
+            uses=dict.fromkeys(forgotten, ()),  # () adds no owner prefixes to a namespace
             servers=servers,
             sweep_interval=self._sweep_seconds,
             gaps=len(self.gaps),
         )
 
     def _note_rivals(self, record: Record, own: str) -> None:
-        """Sets `rivalry`, and logs it once, if another server than `own` is still in use.
+        """Sets `rivalry` to a warning if the database has a second running server, or else to "".
 
-        After a restart or a failover, the record lists the former server for three more sweeps.
-        That is normal. So a server is a rival only if it was seen after the first sweep of `own`.
+        `own` is the server that this agent serves, and `record.servers` are all servers that agents
+        have seen lately. After a restart or a failover, the former server stays in that list for
+        three sweeps, although it has stopped. So another server counts as running only if it was
+        seen after this agent first swept `own`. A warning is logged only when it is new.
         """
         if self._first_sweep is None:  # so the sweep that was just reported is the first
             self._first_sweep = record.last_sweep or record.create_time
@@ -435,12 +475,13 @@ class Settler:
         self.rivalry = rivalry
 
     def _set_gaps(self, gaps: list[str]) -> None:
-        """Replaces `gaps`, and logs those that are new."""
+        """Stores the gaps that a sweep has found, and logs those that were not known before."""
         for gap in gaps:
             if gap in self.gaps:
                 continue
             if gap == _UNPROTECTED and not self.swept_at:
-                # No error at first, because agents are started before the first `protect`.
+                # Agents are started before the first `protect`, so this gap is expected until a
+                # sweep has succeeded.
                 _log.info("waiting: %s", gap)
             else:
                 _log.error("gap: %s", gap)
@@ -492,15 +533,17 @@ async def _delete_ids(connection: _Connection, claim_ids: list[str]) -> None:
 
 
 async def _delete_leftovers(connection: _Connection) -> None:
-    """Deletes the rows that triggers have written, and that are no longer needed."""
-    # `changes` is the triggers' queue. Only what ended transactions have left in it is visible
-    # here. DELETE has no LIMIT and no SKIP LOCKED, so a subquery picks the rows by their `ctid`.
+    """Deletes the rows that are no longer needed from the triggers' tables."""
+    # The triggers queue each change of a name in the table `changes`. Rows of running transactions
+    # are invisible here, so every visible row is a leftover. DELETE has no LIMIT and no SKIP
+    # LOCKED, so a subquery picks the rows by `ctid`, their physical address.
     await connection.execute(
         "DELETE FROM changes WHERE ctid = ANY "
         "(ARRAY(SELECT ctid FROM changes LIMIT 1000000 FOR UPDATE SKIP LOCKED))"
     )
-    # A row in `arrivals` says that replication has changed a name in a protected column, so that
-    # all rows must be compared with the registry. One row for each column is enough.
+    # A row in `arrivals` notes that replication has changed a name in the protected column `rule`,
+    # so that the column must be compared with the registry. One such note is enough, so keep one
+    # for each column, and delete the rest.
     await connection.execute(
         "DELETE FROM arrivals WHERE (rule, xact) NOT IN "
         "(SELECT DISTINCT ON (rule) rule, xact FROM arrivals)"

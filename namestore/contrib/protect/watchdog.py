@@ -29,11 +29,16 @@ _KILL_SECONDS = 30.0
 
 
 async def keep_watched(listeners: Sequence[int]) -> None:
-    """Runs the watchdog for the descriptors of listening sockets, until it is cancelled."""
+    """Starts the watchdog process and sends it beats, until this task is cancelled.
+
+    `listeners` are the file descriptors of the agent's listening sockets, which the watchdog
+    inherits. A cancel kills the watchdog.
+    """
     # With -I and -S, Python runs this file without the environment's paths and without packages.
     command = sys.executable, "-I", "-S", __file__, str(os.getpid()), *map(str, listeners)
     while True:  # starts another watchdog if something has killed this one
-        # In its own session, it does not get the signals of the agent's terminal, such as Ctrl-C.
+        # A new session keeps signals from the agent's terminal, such as Ctrl-C, away from the
+        # watchdog.
         process = await asyncio.create_subprocess_exec(
             *command, stdin=asyncio.subprocess.PIPE, pass_fds=listeners, start_new_session=True
         )
@@ -48,7 +53,11 @@ async def keep_watched(listeners: Sequence[int]) -> None:
 
 
 def _watch(agent: int, *descriptors: int) -> None:
-    """The watchdog's loop, for the agent's process id and sockets. It ends with the agent."""
+    """Runs in the watchdog process: reads beats from standard input, and acts when they stop.
+
+    `agent` is the agent's process id, and `descriptors` are its listening sockets. The function
+    returns when the agent has exited.
+    """
     listeners = [socket.socket(fileno=each) for each in descriptors]
     for listener in listeners:
         listener.setblocking(False)
@@ -63,7 +72,8 @@ def _watch(agent: int, *descriptors: int) -> None:
                 return
             last_beat_at = time.monotonic()
         elif silence > _KILL_SECONDS:
-            # Kill before logging: if the agent hangs because its log is full, so would this.
+            # Kill before logging. The agent may hang because nothing reads its log, and the
+            # watchdog would then hang on the same log.
             os.kill(agent, signal.SIGKILL)
             for listener in listeners:
                 listener.close()
