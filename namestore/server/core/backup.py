@@ -97,18 +97,21 @@ def restore_command(chunk: bytes, cause: Cause = Cause.RESTORED) -> Restore:
 
 
 def restore(txn: Transaction, command: Restore) -> Outcome:
-    """Stores a chunk if the registry has never changed. The last chunk completes the restore.
+    """Stores one chunk of a backup. The last chunk completes the restore, and closes the registry.
 
-    The verdict is STALE_FENCE if the registry has changed, or has chunks of another backup.
+    Returns:
+        An outcome with the verdict ACCEPTED, or with STALE_FENCE if the chunk is refused. A chunk
+        is refused if the registry is no longer at revision 0, or already has chunks of another
+        backup.
     """
-    # The metadata of the backup whose chunks have arrived so far; None before the first chunk.
-    begun_meta = txn.get(keys.RESTORE_KEY)
+    # Each chunk leaves its backup's metadata under this key, so it is None for the first chunk.
+    meta_of_earlier_chunks = txn.get(keys.RESTORE_KEY)
     if txn.revision > 0:
         # The registry is in use, or the restore is complete. Only a retry of the last chunk
         # succeeds, and it changes nothing.
-        is_retry = command.is_last and command.meta == begun_meta
+        is_retry = command.is_last and command.meta == meta_of_earlier_chunks
         return Outcome(Verdict.ACCEPTED if is_retry else Verdict.STALE_FENCE, txn.revision)
-    if begun_meta is not None and begun_meta != command.meta:
+    if meta_of_earlier_chunks is not None and meta_of_earlier_chunks != command.meta:
         return Outcome(Verdict.STALE_FENCE, 0)  # do not mix the rows of two backups
     for key, value in command.rows:
         txn.put(key, value)
