@@ -67,10 +67,10 @@ class UniqueNames:
     Args:
         names: The client.
         store: The collection, as a `MongoStore`. It must exist.
-        database: The collection's own name, for good, such as "eu-users". No other collection or
-            database of the registry may use it.
-        fields: For each field with a name, such as "email" or "local.email": its own namespace, a
-            `Scoped` or a `Slug`.
+        database: The label under which the registry knows this collection, such as "eu-users". The
+            label can never change, and no other collection or database of the registry may use it.
+        fields: Maps each field with a name, such as "email" or "local.email", to a namespace, a
+            `Scoped` or a `Slug`. Each field needs a namespace of its own.
 
     Raises:
         ConfigError: An argument is invalid, or the client or the store is for asyncio.
@@ -117,9 +117,10 @@ class UniqueNames:
 
         Args:
             key: The document's key.
-            names: The new name for each field. None removes a name. So does "", but for a slug,
-                that generates a new one. It can also have a new scope, and the new title of a slug.
-                Pass a nested field as `**{"local.email": ...}`.
+            names: The new name for each field. None removes a name. An empty string removes an
+                ordinary name too, but generates a new slug in a `Slug` field. You can also pass new
+                values for the fields that are given as `scope` or `populate_from`. Pass a nested
+                field as `**{"local.email": ...}`.
 
         Returns:
             The names as they were written.
@@ -145,12 +146,14 @@ class UniqueNames:
         _run(self._stamps.delete(key))
 
     def find(self, /, **name: object) -> dict[str, Any] | None:
-        """Returns the document that has a name in any spelling, or None. It asks the registry.
+        """Asks the registry which document has a name in any spelling. Returns it, or None.
 
-        Of several documents that share the name, it prefers the one with exactly this spelling.
+        Documents from before namestore can share a name, as "Ann" and "ann" do. The document with
+        exactly the requested spelling is then preferred.
 
         Args:
-            name: One name, and its scope if it has one, such as `email="Ann@example.org"`.
+            name: One name, such as `email="Ann@example.org"`. For a field with a `scope`, also pass
+                the scope, as in `path="prices", tenant="acme"`.
 
         Raises:
             RegistryUnavailable: The registry did not answer. Trying again is safe.
@@ -159,14 +162,19 @@ class UniqueNames:
         return _run(self._stamps.find(name))
 
     def protect(self) -> None:
-        """Makes MongoDB refuse every other write of these names, their scopes and the stamp.
+        """Makes MongoDB refuse writes of names that do not go through `UniqueNames`.
 
-        It cannot refuse a deletion. Run it once, and after you add a field. It needs the role
-        `dbAdmin`, and keeps the collection's validator. It is safe beside writers, and to repeat.
+        This adds rules to the collection's validator, and keeps the rules that are already there.
+        The new rules cover the names, their scopes, and the field `namestore_stamp`, in which
+        namestore records a document's last change. MongoDB cannot refuse a deletion.
+
+        Call this method once, and again after you add a field. It needs the role `dbAdmin`. It is
+        safe to repeat, and to call while the application is writing.
 
         Raises:
-            DocumentsSkipped: Documents fail the present validator, which is then unchanged.
-            ConfigError: The validator does not fit, or as for `create`.
+            DocumentsSkipped: Some documents fail the present validator. No rule was added.
+            ConfigError: The present validator is not strictly enforced, or the collection is
+                capped, or has a partial unique index on a name.
         """
         _run(self._stamps.protect())
 
@@ -175,17 +183,22 @@ class UniqueNames:
         _run(self._stamps.collection.store.protect(None))
 
     def sweep(self, *, grace: Seconds = GRACE_SECONDS) -> Swept:
-        """Settles the claims that dead or paused writers have left. Call it about once a minute.
+        """Finishes the changes that dead or paused writers have left. Call it about once a minute.
 
-        It also gives documents their names back after a restore. It never deletes a document.
-        Any number of sweeps can run at any time, beside the application.
+        A writer claims a name at the registry before it writes the document. For each claim that is
+        still open, the sweep tells the registry whether the document was written. After a restore
+        of MongoDB, the sweep also registers the names in the restored documents again.
+
+        A sweep never deletes a document. Any number of sweeps can run at any time, beside the
+        application.
 
         Args:
-            grace: Seconds for which a writer may take its time. A slower writer has to start
-                again. Any value is safe. A sign-up has as long as its transaction lasts.
+            grace: For how many seconds a sweep leaves an unfinished change alone. A writer that
+                takes longer may have to start again, so any value is safe. This does not apply to
+                `create`, which is left alone for as long as its transaction lasts.
 
         Raises:
-            DocumentsSkipped: It could not handle some documents. All others were swept.
+            DocumentsSkipped: Some documents could not be handled. All others were swept.
             WrongDatabase: The `database` belongs to another collection.
             NamestoreError: The registry did not answer. Trying again is safe.
         """
@@ -197,15 +210,17 @@ class UniqueNames:
     ) -> dict[str, Report]:
         """Compares the documents with the registry. With `fix`, this is also the first import.
 
-        See `namestore.contrib.reconcile.reconcile` for the options and errors. `fix` also stamps
-        each document that has names but no stamp, or a stamp of a collection that this one has
-        replaced.
+        `fix` registers the names that the registry lacks. It also writes the field
+        `namestore_stamp`, which shows to which collection a document belongs, in two kinds of
+        documents: those that have names but no stamp, and those that were restored from a former
+        collection. See `namestore.contrib.reconcile.reconcile` for all options and errors.
 
         Returns:
             The report for each field.
 
         Raises:
-            DocumentsSkipped: It could not handle some documents. `result` has the reports.
+            DocumentsSkipped: Some documents could not be handled. The error's `result` has the
+                reports.
         """
         return reconcile_all(
             self._names, self._stamps, _run, fix=fix, release=release, shared=shared
@@ -282,8 +297,12 @@ class AsyncUniqueNames:
 
 
 def _check_kinds(names: object, store: object, *, is_async: bool) -> None:
-    """Refuses a client or a store that is for asyncio if the caller is not, or the reverse."""
-    # Not at the top, so that `namestore.contrib.mongodb` can check PyMongo's version first.
+    """Raises `ConfigError` unless the client `names` and the `store` both suit the caller.
+
+    With `is_async`, both must be for asyncio. Otherwise, both must be blocking.
+    """
+    # This import needs PyMongo. At the top of the file, it would run before
+    # `namestore.contrib.mongodb` has checked PyMongo's version.
     from namestore.contrib.documents._mongodb import MongoStore
 
     if not isinstance(store, MongoStore):

@@ -114,13 +114,15 @@ class NameField:
         return f"{self.namespace}:{scope}"
 
     def local_part_of(self, name: str) -> str:
-        """The inverse of `name_in`."""
+        """Returns the local part of a name: "prices" for "page:acme/prices"."""
         return name.partition("/" if self.scope else ":")[2]
 
     def search(self, values: Document, *, generates: bool) -> SlugSearch | None:
-        """Returns the search for a free slug, or None if the field must keep its value.
+        """Returns a search that offers slugs to claim, or None if no slug is to be generated.
 
-        There is a search for an empty slug with `generates`, and for a slug that is a whole SHA.
+        A slug is generated in two cases: the field is empty and `generates` is true, or the field
+        has a whole SHA, which does not count as a slug that an author has chosen. In any other
+        case, and in a field that is not a slug, the value stays as it is.
         """
         local_part = self.local_part_in(values)
         if not self._slug or is_chosen(local_part):
@@ -156,10 +158,10 @@ class NameField:
         return "" if title is None else str(title)
 
     def _scope_in(self, values: Document) -> str | None:
-        """Returns the scope as a name has it, such as "acme/", or "" if the field has no scope.
+        """Returns the part of a name that stands for the scope: "acme/" in page:acme/prices.
 
-        None means that the value, such as a list, cannot be a scope. "Names within a scope" in
-        docs/policies.md has the rule for escaping.
+        The result is "" if this field is configured without a scope. It is None if the document has
+        a value that cannot be a scope, such as a list.
         """
         if self.scope is None:
             return ""
@@ -168,16 +170,21 @@ class NameField:
             if (text := self._spell(value)) is None:
                 return None
             value = text.partition(":")[2]  # "int:17" is "17", as in an SQL table
-        # With an empty name, this is only the escaped scope and its slash. None becomes "%/".
+        # The imported function `local_part_of` (not the method) escapes a scope and puts it before
+        # a name. The name is empty here, which leaves "acme/", or "%/" for a scope of None. "Names
+        # within a scope" in docs/policies.md has the rule for escaping.
         return local_part_of("", scope=[value])
 
 
 def value_at(document: Document, path: str) -> Any:
-    """Returns the value at a dotted path, or the list or other object that is in the way.
+    """Returns the value at a dotted path, such as "local.email", or None if it is missing.
 
-    For "local.email" in {"local": [{"email": ...}]}, it returns the list, which callers then
-    refuse. None would hide that a query for "local.email" finds an address there. A string or a
-    number in the way can contain no address, so the result is then None, as for a missing field.
+    If "local" is not a mapping, the result depends on what it is instead:
+
+    - A string or a number cannot contain an address, so the result is None.
+    - Anything else is returned itself, such as the list in {"local": [{"email": ...}]}. MongoDB's
+      queries find an address in that list, so the field must not pass for empty. Callers refuse the
+      list, because it is not a string.
     """
     value: Any = document
     for part in path.split("."):
