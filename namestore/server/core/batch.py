@@ -58,23 +58,27 @@ class Batch:
     """
 
     def __init__(self, txn: Transaction, command: Register) -> None:
+        """Finds the doubtful names of the command. It only reads the state."""
         self._txn = txn
         self._command = command
         self._name_keys = keys.name_keys(command.names)
         self._doubtful: set[int] = set()  # positions in the command
+        # A name is doubtful if it has a record already, or occurs twice in the command.
         self._doubt_used(self._name_keys, range(len(command.names)))
         # The unique keys of each name; None if it was checked under an outdated policy.
         self._unique_keys: Sequence[tuple[UniqueKey, ...] | None] = [()] * len(command.names)
-        # The state's key for each of these unique keys, and the position of its name.
+        # Two parallel lists, with an item for each unique key of each name: the key under which the
+        # state stores that unique key, and the position of the name in the command.
         self._index_state_keys: list[bytes] = []
         self._index_positions: list[int] = []
         if txn.namespace_count:  # some namespace has a policy
             self._apply_policies()
-        if txn.may_hold_back:
+        if txn.may_hold_back:  # a name is also doubtful if it is held back for its last owner
             self._doubt_used(keys.held_back_keys(command.names), range(len(command.names)))
         if command.adopted:
-            # When a table is adopted a second time, every name is held and so doubtful. Read their
-            # records in one call, and not one by one.
+            # The command registers the names of existing rows. If that is done a second time for a
+            # table, every name is held and so doubtful. Read their records now in one call, so that
+            # `register` need not read them one by one.
             txn.prefetch(self._name_keys[position] for position in sorted(self._doubtful))
 
     def runs(self) -> Iterator[range]:
@@ -84,10 +88,10 @@ class Batch:
         return starmap(range, pairwise(sorted(cuts)))
 
     def grant(self, run: range) -> list[Outcome]:
-        """Grants all names at these positions and returns their outcomes.
+        """Grants all names at the positions `run`, and returns their outcomes.
 
-        Does nothing and returns no outcomes if a name is doubtful, may have been requested before,
-        or may exceed a limit.
+        It changes nothing and returns an empty list if any of the names is doubtful, may belong to
+        a retried request, or may exceed a limit. The caller must then decide the names one by one.
         """
         if not self._doubtful.isdisjoint(run):
             return []
@@ -111,19 +115,21 @@ class Batch:
     def _apply_policies(self) -> None:
         """Finds the unique keys of the names, and doubts those that a policy may refuse."""
         names = self._command.names
-        # A judgement is the node's check of a name under one policy. The column has a tuple of them
-        # for each name, or one tuple for all: `cycle` serves both cases. An empty column means that
-        # no name has a judgement.
+        # A *judgement* is the result of checking a name under one policy, which the receiving node
+        # has done. The command has a tuple of judgements for each name, or a single tuple for all
+        # names, which `cycle` below repeats. If it has none, each name gets an empty tuple.
         judgements = self._command.judgements or ((),)
         counts = keys.count_by_namespace(names)
-        # The namespace of each name. Usually all have the same, and no name need be split.
+        # The namespace of each name. Usually all names have the same namespace, which is then
+        # simply repeated.
         namespaces = [*counts] * len(names) if len(counts) == 1 else [*map(namespace_of, names)]
         versions = {namespace: self._txn.namespace(namespace).versions for namespace in counts}
         versions_of_names = map(versions.__getitem__, namespaces)
         self._unique_keys = list(map(checked_keys, versions_of_names, cycle(judgements)))
         for position, unique_keys, judged in zip(count(), self._unique_keys, cycle(judgements)):
-            # With None, the name was checked under an outdated policy. A refused name is allowed
-            # only for a row that has it or had it last; the node marks all its judgements alike.
+            # `unique_keys` is None if the name was checked under an outdated policy. A name that
+            # the policy refuses is doubtful too, since only certain rows may have it. The node sets
+            # `is_refused` in all judgements of a name or in none, so the first one tells.
             if unique_keys is None or (judged and judged[0].is_refused):
                 self._doubtful.add(position)
             for kind, key in unique_keys or ():
@@ -144,10 +150,11 @@ class Batch:
             self._doubtful.update(compress(positions, [uses[key] > 1 for key in state_keys]))
 
     def _exceeds_limits(self, command: Register, namespaces: dict[str, int]) -> bool:
-        """Whether granting all names would take a namespace or an owner beyond a policy's limit.
+        """Returns whether granting all names would exceed the limit of a namespace or an owner.
 
-        `namespaces` has the number of names for each. The checks ask whether the last name still
-        fits after the `added - 1` others. Of a name they read only the namespace, as in "user:".
+        `namespaces` maps each namespace to its number of names in `command`. `is_full` and
+        `owner_limit_reached` tell whether one more name fits after a given number of others, so
+        they get `added - 1`. They expect a name but use only its namespace, so "user:" is enough.
         """
         txn = self._txn
         if not txn.namespace_count:  # no namespace has a policy
@@ -167,37 +174,51 @@ class Batch:
     # -- granting --------------------------------------------------------------------------------
 
     def _records(self, command: Register, run: range, namespaces: Iterable[str]) -> list[Record]:
-        """Creates the records of a run, column by column. `command` has only its names.
+        """Builds and returns a `Record` for each name of a run. It stores nothing.
 
-        Each field of `Record` gets one iterable, with a value for each name.
+        For speed, it does not loop over the names. It builds one *column* for each field of
+        `Record`: an iterable with that field's value for the first name, the second name, and so
+        on. The last line then calls `Record` with one value from each column. Some columns are
+        endless, but `map` stops at the end of the shortest.
+
+        Args:
+            command: The part of the whole command that has only the names of the run.
+            run: The positions of those names in the whole command.
+            namespaces: The namespaces of those names.
         """
         txn = self._txn
         policies = {namespace: txn.namespace_of(f"{namespace}:") for namespace in namespaces}
-        fields: dict[str, Iterable[Any]] = {
+        # The column of each field. A later entry replaces an earlier entry for the same field.
+        column_of: dict[str, Iterable[Any]] = {
             **_RECORD_DEFAULTS,
-            # The command's columns, such as `owner`. Those that `Record` lacks are not used.
+            # The columns that the request provides, such as `name` and `owner`. Some, such as
+            # `ttl_ms`, are not fields of `Record`, and the last line ignores them.
             **dict(zip(RequestedName.__struct_fields__, columns(command), strict=True)),
             "create_revision": count(txn.revision + 1),
             "mod_revision": count(txn.revision + 1),
             "create_time_ms": repeat(txn.time_ms),
             "keys": self._unique_keys[run.start : run.stop],
         }
+        # A policy may limit the number of each owner's names, or keep an index of names by owner. A
+        # record has a flag for each, which is true if its namespace has such a policy.
         if counted := {namespace for namespace in policies if policies[namespace].limits_owners}:
-            fields["counts_for_owner"] = _are_in(command.names, counted, policies)
+            column_of["counts_for_owner"] = _are_in(command.names, counted, policies)
         if indexed := {namespace for namespace in policies if policies[namespace].indexes_owners}:
-            fields["indexed_by_owner"] = _are_in(command.names, indexed, policies)
-        if command.ttls_ms:  # some names are reservations
+            column_of["indexed_by_owner"] = _are_in(command.names, indexed, policies)
+        if command.ttls_ms:  # some names are reservations, which expire unless they are confirmed
             requests = list(requested_names(command))
-            fields["expire_time_ms"] = fields["granted_until_ms"] = [
+            column_of["expire_time_ms"] = column_of["granted_until_ms"] = [
                 expiry_ms(txn, policies[namespace_of(request.name)], request.ttl_ms)
                 for request in requests
             ]
-            # A retry is recognized by the record's fields, but those lack a reservation's `ttl_ms`.
-            fields["fingerprint"] = [
+            # To recognize a retry, the registry compares a request with the record's fields. But a
+            # record does not store the requested `ttl_ms`. So a reservation stores a fingerprint (a
+            # hash) of its whole request, and a permanent name needs none.
+            column_of["fingerprint"] = [
                 b"" if request.ttl_ms == PERMANENT else fingerprint_of_request(request)
                 for request in requests
             ]
-        return list(map(Record, *[fields[field] for field in Record.__struct_fields__]))
+        return list(map(Record, *[column_of[field] for field in Record.__struct_fields__]))
 
     def _index_keys(self, run: range) -> None:
         """Makes the unique keys of a run lead to their names. No other name has them."""

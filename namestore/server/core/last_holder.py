@@ -25,10 +25,12 @@ from namestore.server.core.values import HeldBack, HolderRow, Record, decode_pen
 
 
 def last_holding(txn: Transaction, name: str, row: HolderRow) -> Record | HeldBack | None:
-    """The hold-back, or the pending record, which shows that a row had a name last; or None.
+    """Returns the proof that `row` was the last to have a name, or None if there is no proof.
 
-    The owner, the database and the spelling must all match. The spelling matters because "Ian"
-    looks like "lan", and "ian" does not. If the name was stored without a database, any matches.
+    The proof is the name's hold-back, or its record while the claim that gives it up is unsettled.
+    The row's owner, database and spelling must all match. The spelling matters because "Ian" looks
+    like "lan", and "ian" does not. If the name was stored without a database, a row of any database
+    matches. A row without an owner never matches.
     """
     proof, last_rows = _last_rows(txn, name)
     had_it_last = row in last_rows or HolderRow(row.owner, "", row.written) in last_rows
@@ -38,9 +40,11 @@ def last_holding(txn: Transaction, name: str, row: HolderRow) -> Record | HeldBa
 def _last_rows(
     txn: Transaction, name: str
 ) -> tuple[Record | HeldBack | None, tuple[HolderRow, ...]]:
-    """The hold-back or the pending record of a name, and the rows that had the name last.
+    """Returns the hold-back or the pending record of a name, and the rows that had the name last.
 
-    Returns `(None, ())` if there is neither, or if staff are taking the name away for good.
+    A record is *pending* while it has unsettled claims, each of which has put a *mark* on it. The
+    result is `(None, ())` if the name is neither held back nor pending. It is also `(None, ())` if
+    a mark has `skip_hold_back`, with which staff take a name from its row permanently.
     """
     hold_back = txn.held_back(name)
     if hold_back is not None and hold_back.owner and hold_back.until_ms > txn.time_ms:
