@@ -87,10 +87,11 @@ _COMMON_FIELDS = tuple(
 
 
 def id_of(command: Command) -> ScopedId:
-    """The request id of a command that has exactly one, joined with its namespace.
+    """Returns a command's request id, joined with the namespace in which that id is unique.
 
-    A rename belongs to the namespace of its new name, whose record remembers it. Claims and the
-    node's own commands belong to no namespace.
+    The command must have a single request id. A rename uses the namespace of its new name, because
+    the new name's record stores the id. All commands that are not listed below use the empty
+    namespace.
     """
     name = ""
     if isinstance(command, OwnerCommand):
@@ -108,12 +109,15 @@ def ids_of(command: Command) -> list[ScopedId]:
 
 
 def fingerprint_of_request(request: RequestedName) -> bytes:
-    """The fingerprint of the request for one name of a register.
+    """Returns the fingerprint of a request to register one name.
 
-    It resets the fields that can differ between attempts, and hashes the name as the caller wrote
-    it. To save space, a permanent name's record does not store the result: `fingerprint_of_record`
-    rebuilds the request from the record. So each field that a record lacks must be reset here too.
-    Only `ttl_ms` stays, and therefore the record of a reservation does store its fingerprint.
+    The hash covers the name as the caller wrote it (`display_name`). The other fields below are set
+    to constants, so that they do not affect the hash. Some can differ between two attempts. Others
+    are not stored in a record, and `fingerprint_of_record` must be able to compute the same hash
+    from the record alone.
+
+    `ttl_ms` is the exception: it is hashed, although a record does not store it. Therefore the
+    record of a reservation, which is a name with a `ttl_ms`, stores its fingerprint explicitly.
     """
     return _hash(
         replace(
@@ -131,10 +135,11 @@ def fingerprint_of_request(request: RequestedName) -> bytes:
 
 
 def fingerprint_of_record(record: Record) -> bytes:
-    """The fingerprint of the request that created this holding.
+    """Returns the fingerprint of the request that created a record.
 
-    The record stores it only if its fields do not tell what was requested: for a reservation, after
-    a rename, and after any change.
+    Usually the request can be rebuilt from the record's fields, so the record saves the space for a
+    fingerprint. The record of a reservation or a rename, and any record that has changed, stores
+    it.
     """
     if record.fingerprint:
         return record.fingerprint
@@ -144,10 +149,11 @@ def fingerprint_of_record(record: Record) -> bytes:
 
 
 def fingerprint_of_command(command: Command) -> bytes:
-    """The fingerprint of a command other than a register.
+    """Returns the fingerprint of any command except a register.
 
-    It first undoes what the node has added to the caller's request: canonical names, the results of
-    the policy, and the caller's name and rights. All steps of an erasure have one fingerprint.
+    Two attempts of a request must get the same fingerprint. So, before hashing, this puts back each
+    name as the caller wrote it (`written`, which is empty if it equals the canonical name). It also
+    clears the results of the policy, the caller's name (`by`) and the caller's rights (`reach`).
     """
     if isinstance(command, OwnerCommand):
         written = command.written or command.name
@@ -158,11 +164,13 @@ def fingerprint_of_command(command: Command) -> bytes:
             to_name = command.to_written or command.to_name
             command = replace(command, to_name=to_name, to_written="", judgements=())
     elif isinstance(command, Claim):
-        claims = [_as_written(claim) for claim in command.parts]  # one for each column of the row
+        # The command has one claim for each column of a row that changes its name.
+        claims = [_as_written(claim) for claim in command.parts]
         command = replace(with_parts(claims), identity="", by="", reach=ALL_RIGHTS)
     elif isinstance(command, PutNamespace):
         command = replace(command, by="", needs_aliases=False)
     elif isinstance(command, Erase):
+        # An erasure is sent in steps, which have the same request id but different `state_keys`.
         command = replace(command, state_keys=(), by="")
     return _hash(command)
 
@@ -228,7 +236,7 @@ def remember_holding(txn: Transaction, record: Record) -> None:
 
 
 def answer_to_command(txn: Transaction, request_id: ScopedId, fingerprint: bytes) -> Outcome | None:
-    """The earlier answer to a command other than a register, or None if the command is new.
+    """Returns the stored answer to a command other than a register, or None if the command is new.
 
     If the id is known but the fingerprint differs, the answer is REQUEST_ID_REUSED.
     """
@@ -239,8 +247,9 @@ def answer_to_command(txn: Transaction, request_id: ScopedId, fingerprint: bytes
     if known.fingerprint != fingerprint:
         return Outcome(Verdict.REQUEST_ID_REUSED, txn.revision)
     if known.outcome.verdict is Verdict.GRANTED:
-        # This is a rename whose own outcome has expired. Its new name was released afterwards, and
-        # `remember_holding` has stored the rename's id again, as a grant.
+        # Only a rename can get here. Its RENAMED outcome expired from the table, and later the new
+        # name was released. A release stores GRANTED under the id of the request that got the name,
+        # even if that request was a rename. The retry must hear RENAMED, as the first attempt did.
         return replace(known.outcome, verdict=Verdict.RENAMED)
     return known.outcome
 
@@ -248,12 +257,11 @@ def answer_to_command(txn: Transaction, request_id: ScopedId, fingerprint: bytes
 def answers_to(
     txn: Transaction, request_ids: Sequence[ScopedId], fingerprint: bytes
 ) -> Decision | None:
-    """The earlier answer for each id of a command, or None if the command is new.
+    """Returns the stored answer for each request id of a command, or None if the command is new.
 
-    A command with the claims for several columns has an id for each claim.
-
-    A command stores the answers for all its ids at once. If only some are known, another request
-    has used those ids, and the whole command is refused.
+    Most commands have one id. A command that claims names for several columns of a row has one id
+    for each column. All answers of a command are stored together. So if only some of the ids are
+    known, a different request has used them, and every id gets REQUEST_ID_REUSED.
     """
     answers = [answer_to_command(txn, request_id, fingerprint) for request_id in request_ids]
     known = [answer for answer in answers if answer is not None]
@@ -268,10 +276,10 @@ def answers_to(
 def answer_to_register(
     txn: Transaction, request: RequestedName, holder: Record | None
 ) -> Outcome | None:
-    """The earlier answer to a register, or None if the request is new.
+    """Returns the answer to an earlier attempt of this request, or None if the request is new.
 
-    That answer is in the outcome table, or in the name's record if the request still holds the
-    name. If the id is known but the fingerprint differs, the answer is REQUEST_ID_REUSED.
+    It looks for the request id in the outcome table, and then in the name's current record. If it
+    finds the id only with another fingerprint, the answer is REQUEST_ID_REUSED.
 
     Args:
         txn: The transaction of the log entry.
@@ -294,16 +302,17 @@ def answer_to_register(
 
 
 def _first_answer(outcome: Outcome, request: RequestedName) -> Outcome:
-    """Returns a remembered outcome as the first attempt got it.
+    """Returns the answer for a retry, exactly as the first attempt got it.
 
-    The record of a grant may have changed since, for example by getting another owner. The retry
-    must not see that, so this builds the record again from the repeated request.
+    A refusal is returned unchanged. A grant contains the name's record, which may have changed
+    since the grant, for example by getting another owner. So this rebuilds the original record from
+    the repeated `request`, and from those fields of the stored record that describe the grant.
     """
     record = outcome.record
     if outcome.verdict is not Verdict.GRANTED or record is None:
         return outcome
-    # The policy may have changed since, so take the canonical name from the record. `display_name`
-    # is the caller's spelling, which a record stores only if it differs from that name.
+    # Under a newer policy, the retry may have another canonical name, so use the record's name.
+    # `display_name` is the caller's spelling. A record has "" if that spelling equals its name.
     written = "" if request.display_name == record.name else request.display_name
     as_stored = replace(request, name=record.name, written=written, adopted=record.adopted)
     first = granted_record(
@@ -313,13 +322,17 @@ def _first_answer(outcome: Outcome, request: RequestedName) -> Outcome:
 
 
 def are_new(txn: Transaction, command: Register) -> bool:
-    """True if the outcome table has none of a register's ids. False if it may have one."""
+    """Returns True if none of a register's request ids is in the outcome table.
+
+    False means only that an id may be there, so that the caller must check each name separately.
+    """
     request_ids = command.request_ids
     outcome_keys = keys.outcome_keys(request_ids, command.names)
     if len(outcome_keys) >= SCAN_MIN:
-        # The ids of a batch differ only in their last bytes, so one scan of their common prefix
-        # replaces all look-ups. But a scan misses what this log entry has written itself, so it
-        # serves only if the entry has touched none of these keys.
+        # Each id of a batch is the batch's id followed by the name's position. So a single scan for
+        # the batch's id can replace all the look-ups. If the smallest and the largest id begin with
+        # the same batch id, all ids do. A scan does not see the changes of the current log entry,
+        # so it is used only if the entry has neither read nor written these keys (`are_unread`).
         batch_id = min(request_ids)[:-_POSITION_BYTES]
         is_one_batch = max(request_ids)[:-_POSITION_BYTES] == batch_id
         if is_one_batch and txn.are_unread(outcome_keys):
