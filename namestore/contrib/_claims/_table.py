@@ -188,12 +188,16 @@ class ClaimsTable(ABC):
             return "".join(self._run(f"SELECT value FROM {self._state} WHERE id = :id", id=key))
 
     def change_state(self, key: str, before: str, value: str) -> None:
-        """Changes a value in the table of state from `before`, which is empty for a new key.
+        """Sets a key in the table `namestore_state` to `value`, if it still has the value `before`.
 
-        It does nothing if the value is no longer `before`. Say that a sweep reads its position, and
-        a failover then rewinds that position. The sweep must not move it past the lost commits.
+        An empty `before` means that the key does not exist yet, and is inserted.
 
-        It also gives up silently if another writer is in the way. A later call tries again.
+        The comparison matters after a failover. A sweep stores here how far it has checked the
+        registry's changes against the rows. If a failover rewinds that position while a sweep runs,
+        the sweep must not overwrite it, or the lost commits would never be checked.
+
+        If another transaction is writing the key, this function may change nothing, and raises no
+        error. A later call tries again.
         """
         if value == before:
             return
@@ -208,7 +212,7 @@ class ClaimsTable(ABC):
             with self._connection.atomic_statement():
                 self._run(sql, **parameters)
         except Exception as error:  # those of any database driver
-            # The errors that a probe expects are those of a conflict: a lock, or a duplicate key.
+            # `_MEANINGS` has this database's codes for a lock conflict and for a duplicate key.
             is_conflict = code_of(error) in (*self._MEANINGS, _SERIALIZATION_FAILURE)
             if not is_conflict:
                 raise
@@ -270,10 +274,15 @@ class ClaimsTable(ABC):
         """Returns what `origin` hashes. It is not stored, because copies would have it too."""
 
     def _probe(self, claim_id: str, deadline: float) -> TransactionState:
-        """Tries to insert the id, and undoes that. `_MEANINGS` says what an error means."""
+        """Returns the state of a claim's transaction, by inserting its id and undoing the insert.
+
+        If the insert fails, `_meaning` turns the error into the state: COMMITTED for a duplicate
+        key, and OPEN for a lock timeout. It raises any other error again.
+        """
         try:
-            # If the driver is in autocommit, a transaction of the framework undoes nothing, and the
-            # id would stay. The second `atomic` is always a savepoint, which prevents that.
+            # Two `atomic` blocks are needed. If the driver is in autocommit, the framework's outer
+            # transaction undoes nothing, and the id would stay in the table. The inner block is
+            # always a savepoint, whose rollback does undo the insert.
             with self._connection.atomic(), self._connection.atomic():
                 self._limit_waiting(deadline)
                 self.insert(claim_id)
@@ -293,10 +302,11 @@ class ClaimsTable(ABC):
         return False
 
     def _state_without_id(self, claim_id: str) -> TransactionState:
-        """Returns what it means that this table lacks an id, and no transaction is inserting it.
+        """Returns ROLLED_BACK or ELSEWHERE for a claim whose id a probe has found to be missing.
 
-        It means a rollback only if the claim was made here, or in a database that this one has
-        replaced. Other programs may use ids without an origin, which count as made here.
+        A missing id proves a rollback only if the claim was made in this table, or in a database
+        that this database has replaced, as a restored dump replaces its original. Other programs
+        may use ids without a dot. Those have no origin, and count as made in this table.
         """
         origin, dot, rest = claim_id.partition(".")
         identity = rest.split(".")[0]
@@ -342,11 +352,12 @@ class _PostgreSQL(ClaimsTable):
     }
 
     def committed(self, among: Sequence[str] | None = None) -> Sequence[str]:
-        """Locks the ids, to wait for the disk.
+        """Returns the committed ids, all or those in `among`, once their commits are on disk.
 
-        A lock is a write, so its commit waits until all earlier commits are on disk, too. The
-        second column is there only for its effect: it turns `synchronous_commit` on if it is off.
-        KEY SHARE is the weakest lock, and SKIP LOCKED passes the ids that are being deleted.
+        The query locks the ids in order to wait for the disk. PostgreSQL writes a row lock to its
+        log, so the commit of this query waits until all earlier commits are on disk, too. The
+        second column is there only for its side effect: it turns `synchronous_commit` on if it is
+        off. KEY SHARE is the weakest lock, and SKIP LOCKED omits ids that are being deleted.
         """
         condition, parameters = _among(among)
         with self._connection.atomic_statement():
@@ -361,20 +372,23 @@ class _PostgreSQL(ClaimsTable):
             self._describe(is_sweep=True)
 
     def _describe(self, *, is_sweep: bool = False) -> str:
-        """Returns the ids of the server's data directory and of the database, and the schema.
+        """Returns "<server's id>/<database's oid>/<schema>", the text whose hash is the origin.
 
-        A standby has the same description as its primary, and a dump has another one. This also
-        sets the identity, and raises if the table is missing or may be the wrong one.
+        A standby returns the same text as its primary, but a loaded dump returns a different text.
+        As a side effect, this function sets `self._identity`.
 
-        Say that an application has its own table of claims on its search path, but has not given
-        its schema. It would use the table in `public`, and two applications would delete each
-        other's ids. So the search path may lead to another table only in two cases:
+        It raises `ConfigError` if the table of claims is missing, or may be the wrong table. Say
+        that an application has its own table of claims on its search path, but has not configured
+        that schema. It would use the table in `public`, which may belong to another application,
+        and the two would delete each other's ids. So the search path may lead to a different table
+        of claims only in two cases:
 
-        - The application has given its schema, and so has said which table it means.
-        - The path was set in the session, as for a tenant, whose own table is not used. A sweep
-          does not accept this excuse, so it also finds an application that sets its path that way.
+        - The application has configured a schema, and so has said which table it means.
+        - The search path was set in the session. Sites with a schema for each tenant (customer) do
+          that, and all their tenants share the table in `public`. This exception does not apply to
+          a sweep (`is_sweep`), so that a misconfigured application is still noticed there.
         """
-        # `may_differ` is an SQL condition.
+        # `may_differ` is an SQL condition: whether the search path may lead to a different table.
         if self._connection.schema:
             may_differ = "true"
         elif is_sweep:
@@ -406,14 +420,17 @@ class _PostgreSQL(ClaimsTable):
         return super()._probe(claim_id, deadline)
 
     def _state_without_id(self, claim_id: str) -> TransactionState:
-        """Also counts the claims of this database's protected columns as open.
+        """Returns the state of a claim whose id is missing. A claim made by triggers is OPEN.
 
-        Their ids are in the table of `protect`, whose agents settle them. They are no sign of a
-        second database with this label.
+        `namestore-cli protect` installs triggers that make claims under the same label. They keep
+        their ids in a second table of claims in this database, and separate processes settle them.
+        Such a claim has another origin, so it would count as ELSEWHERE, and the sweep would report
+        a second database with this label. OPEN makes the sweep leave the claim alone.
         """
         found = super()._state_without_id(claim_id)
         if found is TransactionState.ELSEWHERE:
-            # That table has the same description as this one, except for the schema at its end.
+            # Compute the origin of the triggers' table. The text that is hashed is the same as for
+            # this table, except for the schema at its end.
             origin_of_protect = _hashed(
                 self._describe().removesuffix(self._schema) + PROTECT_SCHEMA
             )
@@ -448,10 +465,13 @@ class _SQLite(ClaimsTable):
         return found
 
     def _describe(self) -> str:
-        """Returns the inode of the file, or "" for a database in memory. It also sets the identity.
+        """Returns the inode of the database file as the text whose hash is the origin.
 
-        The path and the device would not do: they differ between containers with one volume. It
-        raises `ConfigError` if SQLite does not write commits to disk.
+        A copy of the file has a different inode. The path and the device are left out, because they
+        differ between containers that share one volume. A database in memory gives "".
+
+        As a side effect, this function sets `self._identity`. It raises `ConfigError` if SQLite is
+        configured not to write commits to disk.
         """
         # `execute` returns only one column, so the identity and the path are joined with "/".
         with needing(self._state):
@@ -477,12 +497,14 @@ class _SQLite(ClaimsTable):
 
 
 def _sync_sqlite(path: str) -> None:
-    """Makes sure that all commits so far are on disk.
+    """Waits until all commits so far in the SQLite database at `path` are on disk.
 
     A commit ends with an entry in the file `-wal`, or by emptying or removing the file `-journal`.
-    SQLite need not wait for the disk there, so this syncs both files and their directory.
+    SQLite does not always wait for the disk at that step, so this function syncs both files and
+    their directory.
 
-    SQLite syncs the database file itself. Closing that file here would drop SQLite's locks on it.
+    The database file is left out. SQLite syncs that file itself, and opening and closing it here
+    would drop the locks that SQLite holds on it in this process.
     """
     files = {f"{path}-wal": os.O_RDWR, f"{path}-journal": os.O_RDWR}
     if os.name == "posix":  # Windows cannot open a directory
@@ -560,9 +582,13 @@ class _MySQL(ClaimsTable):
                 self.delete_one(claim_id)
 
     def begin_sweep(self) -> None:
-        """Checks the settings, and replaces this origin's note by one with the present time.
+        """Checks the server's settings, and writes a new *note* into the table of claims.
 
-        The time lets a replica tell the note from those that came with a dump; see `_is_own`.
+        A note is a row with the id `primary.<origin>.<time>`. Replication copies it to the
+        replicas. After a failover, the note tells the new primary that it may settle claims with
+        the old primary's origin. The time tells a replicated note from a note that came with a
+        dump, which is older than the table it was loaded into. This origin's older notes are
+        deleted.
         """
         with self._connection.atomic():
             self._check_settings()
@@ -593,9 +619,14 @@ class _MySQL(ClaimsTable):
         return bool(self._identity)
 
     def _check_settings(self) -> bool:
-        """Raises `ConfigError` for an unsafe setting. Returns True if queries lock gaps."""
+        """Raises `ConfigError` if a setting of the server makes claims unsafe.
+
+        Otherwise it returns whether a locking query for a missing key also locks the gap between
+        the neighbouring keys. It assumes so at every isolation level but READ COMMITTED.
+        """
         pairs = ", ".join(f"('{name}', '{value}')" for name, value in (*_UNSAFE, *_NO_GAP_LOCKS))
-        # The names of the settings that have one of those values.
+        # One query asks for the unsafe settings and for READ COMMITTED. It returns the names of the
+        # settings that have the listed value.
         matching = self._run(f"SHOW VARIABLES WHERE (Variable_name, Value) IN ({pairs})")
         for (name, value), reason in _UNSAFE.items():
             if name in matching:
@@ -603,7 +634,8 @@ class _MySQL(ClaimsTable):
                     f"claims are not safe with {name} = {value}, because {reason}; use a single "
                     "primary without this setting"
                 )
-        is_read_committed = bool(matching)  # no unsafe one matches, so it is in `_NO_GAP_LOCKS`
+        # No unsafe setting has matched, so any match is the isolation level.
+        is_read_committed = bool(matching)
         return not is_read_committed
 
     @cached_property
@@ -611,10 +643,12 @@ class _MySQL(ClaimsTable):
         return self._check_settings()
 
     def _describe(self) -> str:
-        """Returns the time at which this server created the table, the server's id, and the schema.
+        """Returns "<table's creation time>/<server's id>/<schema>", whose hash is the origin.
 
-        Every claim needs this, so the same query also reads the identity, and what shows that
-        claims are safe. It raises `ConfigError` if they are not.
+        Every claim runs this query, so to save round trips it reads three more values: the
+        identity, whether commits wait for the disk, and the table's storage engine. This function
+        sets `self._identity`, and raises `ConfigError` if the table is missing or claims are not
+        safe.
         """
         # `execute` returns only one column, so the values are joined with "/". Without HEX, the
         # collation of the identity could conflict with those of the other values.
@@ -628,23 +662,28 @@ class _MySQL(ClaimsTable):
         if not rows:
             raise self._missing()
         hex_identity, is_durable, engine, description = f"{rows[0]}/{self._schema}".split("/", 3)
-        # Keep a known identity. This transaction's snapshot may be too old to have it.
+        # Do not overwrite an identity that is already known. If this transaction began before the
+        # identity was stored, the query has returned an empty one.
         self._identity = self._identity or bytes.fromhex(hex_identity).decode()
         if is_durable != "1":
             _refuse_lost_commits(
                 "set innodb_flush_log_at_trx_commit = 1 and, with a binary log, sync_binlog = 1"
             )
         _require_innodb(TABLE, engine)
+        # Checking the other settings is slow, so a process does it here only once per database.
         if description not in _checked:
             self._check_settings()
             _checked.add(description)
         return description
 
     def _is_own(self, origin: str) -> bool:
-        """Returns True for this table's origin, and for that of a primary that it has replicated.
+        """Returns True if `origin` is that of this table, or of the primary that it replicated.
 
-        A dump has the notes of its original, too. But those are older than the table into which the
-        dump was loaded. Only replication brings a note that is newer.
+        After a failover, a replica must settle the claims of the old primary, which has another
+        origin. Each sweep on the primary has written a *note*, a row with the id
+        `primary.<origin>.<time>`, and replication has copied it here. A loaded dump has such notes
+        too, but they are older than the table into which they were loaded. So only a note that is
+        newer than this table counts.
         """
         if super()._is_own(origin):
             return True
@@ -661,13 +700,17 @@ class _MySQL(ClaimsTable):
         return self._run(sql, notes=f"{_NOTE}%")
 
     def _probe(self, claim_id: str, deadline: float) -> TransactionState:
-        """Polls until the claim's transaction has ended, or until the deadline."""
-        # Inside a transaction, a savepoint would not help. A failed probe undoes only its own
-        # statement, and a deadlock undoes the whole transaction in any case.
+        """Returns the state of a claim's transaction, polling until `deadline` while it is OPEN.
+
+        It polls because waiting for a lock could leave a lock on the *gap* between two ids, which
+        would block other sign-ups from inserting their ids there.
+        """
+        # Inside the caller's transaction, no savepoint is needed. MySQL undoes only the failed
+        # statement, except after a deadlock, when it undoes the whole transaction in any case.
         is_in_transaction = self._connection.in_transaction
         with nullcontext() if is_in_transaction else self._connection.atomic():
-            # A query is faster. But if it locks a gap, that lock lasts as long as the caller's
-            # transaction, and blocks other sign-ups.
+            # Probing with a query is faster than with an insert. But at most isolation levels, a
+            # query for a missing id locks the gap, until the caller's transaction ends.
             must_insert = self._locks_gaps and is_in_transaction
             attempt = self._probe_by_insert if must_insert else self._probe_by_query
             while True:
@@ -691,8 +734,9 @@ class _MySQL(ClaimsTable):
         It returns only if the insert succeeds. For a claim that has committed or is open, it raises
         the driver's error for a duplicate key or a lock timeout, which `_probe` turns into a state.
         """
-        # The insert should not wait for an open claim. MariaDB accepts the timeout 0, but MySQL
-        # makes it one second, its minimum. The setting outlasts the transaction, so it is restored.
+        # The insert should not wait for an open transaction. MariaDB accepts the timeout 0, but
+        # MySQL raises it to its minimum of one second. The setting would outlast the transaction,
+        # so the usual value is restored afterwards.
         (usual_timeout,) = self._run("SELECT @@innodb_lock_wait_timeout")
         self._run("SET innodb_lock_wait_timeout = 0")
         try:
