@@ -255,7 +255,9 @@ class ClaimsTable(ABC):
         found: dict[TransactionState, list[str]] = {state: [] for state in TransactionState}
         for claim_id in claim_ids:
             if self._should_stop_probing(found[TransactionState.OPEN]):
-                state = TransactionState.OPEN  # which is always safe: the claim stays pending
+                # On SQLite and MySQL, each further probe could wait for a lock. Skipping it is
+                # safe: a claim that counts as open only stays pending.
+                state = TransactionState.OPEN
             else:
                 state = self._probe(claim_id, deadline)
             found[state].append(claim_id)

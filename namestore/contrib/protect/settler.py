@@ -394,8 +394,8 @@ class Settler:
                 (newest_transaction,) = await _values(connection, query)
         record = await self._report_sweep(settings, namespaces, place)
         if record.is_closed:
-            # A closed registry refuses writes until the agents have compared all rows with it. A
-            # comparison starts only after a sweep, so sweep again soon.
+            # The registry was restored from a backup, and refuses writes until the agents have
+            # compared all rows with it. A comparison starts only after a sweep, so sweep soon.
             self.sweep_soon()
         self.watch(settings.server, committed, have_ended=True)
         # A transaction that is running on another server is invisible here, and would look rolled

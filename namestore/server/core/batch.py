@@ -120,16 +120,17 @@ class Batch:
         # names, which `cycle` below repeats. If it has none, each name gets an empty tuple.
         judgements = self._command.judgements or ((),)
         counts = keys.count_by_namespace(names)
-        # The namespace of each name. Usually all names have the same namespace, which is then
-        # simply repeated.
-        namespaces = [*counts] * len(names) if len(counts) == 1 else [*map(namespace_of, names)]
+        if len(counts) == 1:  # the usual case, which need not split each name again
+            namespaces = [namespace_of(names[0])] * len(names)
+        else:
+            namespaces = [namespace_of(name) for name in names]
         versions = {namespace: self._txn.namespace(namespace).versions for namespace in counts}
         versions_of_names = map(versions.__getitem__, namespaces)
         self._unique_keys = list(map(checked_keys, versions_of_names, cycle(judgements)))
         for position, unique_keys, judged in zip(count(), self._unique_keys, cycle(judgements)):
             # `unique_keys` is None if the name was checked under an outdated policy. A name that
-            # the policy refuses is doubtful too, since only certain rows may have it. The node sets
-            # `is_refused` in all judgements of a name or in none, so the first one tells.
+            # the policy refuses is doubtful too: only a row that has it, or had it last, may take
+            # it. The node sets `is_refused` in all judgements of a name or in none.
             if unique_keys is None or (judged and judged[0].is_refused):
                 self._doubtful.add(position)
             for kind, key in unique_keys or ():
