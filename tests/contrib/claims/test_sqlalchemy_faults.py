@@ -10,7 +10,7 @@ from tests.contrib.claims import sqlalchemy_users as users
 from tests.contrib.claims.databases import VENDORS, Databases
 from tests.contrib.claims.scenarios import SCENARIOS, Patch, Scenario, World, world
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 
 @pytest.fixture(scope="module", params=VENDORS)
@@ -28,7 +28,6 @@ def test_no_name_has_two_rows_and_one_sweep_repairs_the_registry(
     instances.run(scenario)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("patch", "change", "fault", "step"),
     (

@@ -9,7 +9,7 @@ from tests.contrib.documents.scenarios import PYTHON, world
 from tests.contrib.documents.stores import MongoDocuments
 from tests.support.mongodb import ReplicaSet
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 
 def test_a_rename_survives_a_kill_and_a_pause_at_each_step(

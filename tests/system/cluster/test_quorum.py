@@ -20,7 +20,7 @@ from tests.support.cluster import finish, role_ids
 from tests.support.eventually import eventually
 from tests.support.history import History
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 REQUEST_SECONDS = 1.5
 SETTINGS = {"limits": {"request_timeout_ms": int(REQUEST_SECONDS * 1000)}}

@@ -22,13 +22,12 @@ from tests.support.certificates import Authority
 from tests.support.cluster import SERVE_SECONDS, finish, role_ids, running_cluster
 from tests.support.history import History
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
 # How a TLS record begins that only says why the connection ends.
 ALERT = b"\x15\x03"
 
 
-@pytest.mark.full
 def test_only_nodes_of_the_cluster_are_answered(tmp_path: Path, history: History) -> None:
     """A peer without a certificate of the cluster's authority receives nothing, under load and
     while the leader changes."""
@@ -52,7 +51,6 @@ def test_only_nodes_of_the_cluster_are_answered(tmp_path: Path, history: History
         finish(cluster, history)
 
 
-@pytest.mark.full
 def test_a_leader_whose_authority_is_removed_loses_its_peers(tmp_path: Path) -> None:
     """The leader itself goes on trusting both authorities, as one in a thief's hands would."""
     with running_cluster(tmp_path / "cluster", tls=True) as cluster:
