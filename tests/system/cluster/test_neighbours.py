@@ -180,7 +180,9 @@ async def test_sign_ups_overtake_the_slow_checks_of_another_namespace(
 ) -> None:
     """Each of the forum's small writes is just cheap enough to share a proposal with a sign-up."""
     letter = "\N{CYRILLIC SMALL LETTER ZHE}"
-    batch = [f"forum:{letter * 240}{number}" for number in range(1000)]
+    # Three requests in a row, because a fast machine finishes one during the sleep below. If each
+    # of the site's seven calls had to wait for one request, all would be finished at the end.
+    batch = [f"forum:{letter * 240}{number}" for number in range(3000)]
     small = [f"forum:{letter * 140}{end}" for end in "ab"]
     async with aio.NameStore(**access, token="forum") as forum:
 
