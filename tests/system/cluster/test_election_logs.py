@@ -50,7 +50,9 @@ def test_the_logs_name_every_leader_and_why_it_ended(tmp_path: Path) -> None:
 
         cluster.stop(second := elected())
         wait_for(f"{second} hands its leadership over", role="candidate")
-        wait_for("takes the leadership over on request", second, role="follower")
+        # The third node logs this. The former leader may not: it can first learn of the new term
+        # from the third node's answer to a heartbeat.
+        wait_for("takes the leadership over on request", role="follower")
 
         third = elected(second)
         (other,) = set(cluster.running()) - {third}
