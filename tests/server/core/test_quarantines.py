@@ -3,9 +3,20 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from namestore.policy import KeyKind, Policy
-from namestore.server.core.commands import Candidate, Claim, Judgement, Release, Settle, Update
+from namestore.server.core import adoption, queries
+from namestore.server.core.commands import (
+    Candidate,
+    Claim,
+    IndexNames,
+    Judgement,
+    Release,
+    Settle,
+    Update,
+    register,
+)
 from tests.support.lives import Life
 
 
@@ -72,3 +83,56 @@ def test_an_overlooked_row_keeps_its_look_alikes_out_after_the_other_row_is_resp
     spelled("spelling", "ann", "user:iaN", "ian", old_name="user:ian")
     commit(life, "spelling", "eu")
     assert spelled("imitation", "bob", "user:Lan", "lan") == "CONFUSABLE"
+
+
+def test_a_release_by_protect_does_not_open_the_quarantine_of_another_program() -> None:
+    """The first release may have overlooked a row in us, which `protect` in eu cannot see."""
+    life = Life()
+    life.take("user:a")
+    life.decide(Release(**life.spelled("user:a"), reconciling=True))
+    life.take("user:a")
+    life.decide(Release(**life.spelled("user:a"), reconciling=True, database="eu", identity="db/1"))
+    assert claim(life, "1", "eu", "bob") == "HELD_BACK"
+
+
+def test_a_second_release_by_protect_keeps_its_database_exempt() -> None:
+    life = released_by_protect()
+    life.take("user:a")
+    life.decide(Release(**life.spelled("user:a"), reconciling=True, database="eu", identity="db/1"))
+    assert claim(life, "1", "eu", "bob") == "CLAIMED"
+
+
+def test_no_database_is_exempt_from_the_quarantine_for_rows_that_are_not_listed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(adoption, "SHARERS_MAX", 0)
+    life = released_by_protect()
+    life.take("user:a")
+    unlisted = replace(life.wanted("user:a", "cy"), adopted=True, may_override=True)
+    assert life.decide(register([unlisted])).verdict.name == "SHARED"
+    life.let_go("user:a")
+    assert claim(life, "1", "eu", "bob") == "HELD_BACK"
+
+
+@pytest.mark.parametrize("is_held_during_rollout", (True, False))
+def test_no_database_is_exempt_from_the_quarantine_of_another_spelling(
+    is_held_during_rollout: bool,
+) -> None:
+    """A new policy makes user:A, which may still have a row, the same name as user:a."""
+    life = released_by_protect()
+    life.pass_seconds(1)
+    life.take("user:A", "cy")
+    life.decide(Release(**life.spelled("user:A", "cy"), reconciling=True))
+    if is_held_during_rollout:
+        life.take("user:a")
+    assert life.put(Policy(look_alikes=True)) == "POLICY_PENDING"
+    version = queries.namespace_state(life.registry.view(), "user").pending_version
+    held = (("user:a", ()),) if is_held_during_rollout else ()
+    held_back = ("user:A", "user:a", ()), ("user:a", "user:a", ())
+    life.decide(IndexNames(held, "user", version, held_back=held_back))
+    if is_held_during_rollout:
+        life.let_go("user:a")
+
+    candidate = Candidate("user:a", judgements=life.judged("user:a"))
+    sign_up = Claim("1", "eu", "bob", (candidate,), policy_version=version, identity="db")
+    assert life.decide(sign_up).verdict.name == "HELD_BACK"
