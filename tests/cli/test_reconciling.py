@@ -273,6 +273,21 @@ def test_a_moving_name_loses_only_the_databases_that_lack_its_row(
     assert places(store).get("bob") == after
 
 
+@pytest.mark.parametrize("identified", (["eu", "us"], ["eu"], ["us"]))
+def test_one_run_releases_a_moving_name_that_has_no_row_in_either_database(
+    store: ObservedStore, identified: list[str]
+) -> None:
+    """Each database releases only its own row."""
+    claimed(store.names, "user:ann", "1", "eu")
+    claimed(store.names, "user:bob", "2", "us", "eu")
+    for label in identified:
+        store.names.databases.report(label, f"server-{label}")
+    options: Any = {"fix": True, "release": True, "shared": True, "databases": ["eu", "us"]}
+    report = reconcile(store.names, "user", lambda: [("ann", "1", "eu")], **options)
+    assert [(each.name, each.fixed) for each in report.differences] == [("user:bob", True)]
+    assert "bob" not in places(store)
+
+
 def test_a_row_whose_name_has_a_wrong_owner_is_reported_as_unprotected(
     store: ObservedStore,
 ) -> None:
