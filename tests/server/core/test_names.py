@@ -50,7 +50,7 @@ def test_normalized_name_measures_the_canonical_form() -> None:
         ("usér:alice", "is not a valid namespace"),
         ("user\n:alice", "is not a valid namespace"),
         ("a" * 33 + ":x", "is not a valid namespace"),
-        ("user:", "has 0 bytes"),
+        ("user:", "is empty"),
         ("user:" + "x" * (LOCAL_PART_BYTES_MAX + 1), "has 513 bytes"),
         ("user:" + "é" * (LOCAL_PART_BYTES_MAX // 2 + 1), "has 514 bytes"),
         ("user:a\n", "a control character, U+000A, at position 2"),
