@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from namestore.policy import KeyKind, Policy
+from namestore.policy import HoldBack, KeyKind, Policy
 from namestore.server.core import adoption, queries
 from namestore.server.core.commands import (
     Candidate,
@@ -114,25 +114,42 @@ def test_no_database_is_exempt_from_the_quarantine_for_rows_that_are_not_listed(
     assert claim(life, "1", "eu", "bob") == "HELD_BACK"
 
 
+def quarantine_another_spelling(life: Life) -> int:
+    """Quarantines Cy's user:A, and then makes it the same name as user:a with a new policy.
+
+    Returns the version of that policy.
+    """
+    life.pass_seconds(1)
+    life.take("user:A", "cy")
+    life.decide(Release(**life.spelled("user:A", "cy"), reconciling=True))
+    assert life.put(Policy(look_alikes=True)) == "POLICY_PENDING"
+    version = queries.namespace_state(life.registry.view(), "user").pending_version
+    held = (("user:a", ()),) if life.owner_of("user:a") else ()
+    held_back = ("user:A", "user:a", ()), ("user:a", "user:a", ())
+    rollout = IndexNames(held, "user", version, held_back=held_back)
+    assert life.decide(rollout).verdict.name == "POLICY_ACTIVE"
+    return version
+
+
 @pytest.mark.parametrize("is_held_during_rollout", (True, False))
 def test_no_database_is_exempt_from_the_quarantine_of_another_spelling(
     is_held_during_rollout: bool,
 ) -> None:
-    """A new policy makes user:A, which may still have a row, the same name as user:a."""
     life = released_by_protect()
-    life.pass_seconds(1)
-    life.take("user:A", "cy")
-    life.decide(Release(**life.spelled("user:A", "cy"), reconciling=True))
     if is_held_during_rollout:
         life.take("user:a")
-    assert life.put(Policy(look_alikes=True)) == "POLICY_PENDING"
-    version = queries.namespace_state(life.registry.view(), "user").pending_version
-    held = (("user:a", ()),) if is_held_during_rollout else ()
-    held_back = ("user:A", "user:a", ()), ("user:a", "user:a", ())
-    life.decide(IndexNames(held, "user", version, held_back=held_back))
+    version = quarantine_another_spelling(life)
     if is_held_during_rollout:
         life.let_go("user:a")
 
     candidate = Candidate("user:a", judgements=life.judged("user:a"))
     sign_up = Claim("1", "eu", "bob", (candidate,), policy_version=version, identity="db")
     assert life.decide(sign_up).verdict.name == "HELD_BACK"
+
+
+def test_the_quarantine_of_another_spelling_keeps_the_last_owner_out() -> None:
+    life = Life(Policy(hold_back=HoldBack.fixed(3600)))
+    life.take("user:a")
+    life.let_go("user:a")
+    quarantine_another_spelling(life)
+    assert life.take("user:a") == "HELD_BACK"
