@@ -45,8 +45,10 @@ def test_the_logs_name_every_leader_and_why_it_ended(tmp_path: Path) -> None:
         cluster.bring_up(SERVE_SECONDS)
         cluster.pause(first := elected())
         wait_for(f"has not heard the leader {first}", role="candidate")
+        # If the paused leader resumed before this election ends, it could lead again.
+        successor = elected(first)
         cluster.resume(first)
-        wait_for("", first, role="follower", leader=elected(first))
+        wait_for("", first, role="follower", leader=successor)
 
         cluster.stop(second := elected())
         wait_for(f"{second} hands its leadership over", role="candidate")
