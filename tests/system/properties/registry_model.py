@@ -150,6 +150,7 @@ class Mark(NamedTuple):
     to_revision: int = 0
     committed: bool = False
     counts: bool = False
+    keys: Keys = ()  # those of `display_name`
 
 
 class Pending(NamedTuple):
@@ -837,9 +838,8 @@ class RegistryModel:
             self.claimed_after[command.claim_id] = self.resumed_at
         holding = None
         if new is not None:
-            holding = self._take(
-                name, Mark(command, int(name != old_name), new.written or name), old, adds
-            )
+            mark = Mark(command, int(name != old_name), new.written or name, keys=self._keys(name))
+            holding = self._take(name, mark, old, adds)
         if old_name not in ("", name):
             self._mark(old_name, Mark(command, -1, "", name, holding.revision if holding else 0))
         return self._say("CLAIMED", holding)
@@ -972,8 +972,14 @@ class RegistryModel:
             else:
                 self._end(holding, "RELEASED", **options)
             return
-        self._give_keys(name, self.keys_of[name])
         new = _placed(_taken_by(holding, taken[-1]) if taken else holding, rows_now)
+        has_moved = (
+            holding.moving_from or new.moving_from or any(m.claim.from_database for m in marks)
+        )
+        if not (has_moved or is_closed):
+            # One row is left. The name loses all other keys, also those of an earlier policy.
+            self.keys_of[name] = taken[-1].keys if taken else keys
+        self._give_keys(name, self.keys_of[name])
         override = any(mark.claim.override for mark in taken if mark.claim.owner == new.owner)
         if new.owner != holding.owner:
             new = new._replace(adopted=False)
@@ -1050,7 +1056,9 @@ class RegistryModel:
                     )
                 self._keep_look_alike(holding, new)
                 if claims := self.pending.get(name):
-                    self.pending[name] = claims._replace(keys=(*claims.keys, *judged[name]))
+                    marks = [m._replace(keys=(*m.keys, *judged[name])) for m in claims.marks]
+                    keys = (*claims.keys, *judged[name])
+                    self.pending[name] = claims._replace(marks=marks, keys=keys)
                 self._give_keys(name, new)
                 if space.pending and space.pending.names_per_owner_max is not None:
                     self.uncounted.discard(name)
@@ -1093,7 +1101,11 @@ class RegistryModel:
         hold_backs: Any = self.interrupted if is_held else self.left
         other = hold_backs.get(canonical)
         if other and other.until_ms > self.time_ms:
-            other = other._replace(reconciled=other.reconciled or (is_held and plain.reconciled))
+            is_same_quarantine = other.reconciled and other.owner == plain.owner
+            if plain.reconciled and not (is_held or is_same_quarantine):
+                # An overlooked row may have the name, so its last owner cannot take it back.
+                other = Left(None, other.until_ms, 0, "", 0)
+            other = other._replace(reconciled=other.reconciled or plain.reconciled)
             hold_backs[canonical] = other._replace(until_ms=max(other.until_ms, plain.until_ms))
         else:
             hold_backs[canonical] = plain

@@ -6,8 +6,17 @@ import pytest
 from msgspec.structs import replace
 
 from namestore.api.methods import METHODS
-from namestore.policy import Policy
-from namestore.server.core.commands import IndexNames, Judgement, RequestedName, register
+from namestore.policy import HoldBack, Policy
+from namestore.server.core.commands import (
+    Candidate,
+    Claim,
+    IndexNames,
+    Judgement,
+    Release,
+    RequestedName,
+    Settle,
+    register,
+)
 from namestore.server.core.queries import namespace_state
 from namestore.server.engines.raft.raft import KIND_COMMANDS
 from namestore.server.storage.interfaces import LogEntry
@@ -28,11 +37,17 @@ def in_group(life: Life, name: str, owner: str) -> RequestedName:
     return RequestedName(name, life.request_id(), owner, judgements=(judgement,))
 
 
-def judge_exclusion(life: Life) -> None:
-    """Raises `Violation` unless the judge accepts that page:x keeps life:x out now."""
+def ledger_of(life: Life) -> Ledger:
+    """Returns what the model makes of the registry's log."""
     ledger = Ledger()
     for index, data in enumerate(life.registry.log, 1):
         ledger.enter(LogEntry(bytes([KIND_COMMANDS]) + data, index, 1))
+    return ledger
+
+
+def judge_exclusion(life: Life) -> None:
+    """Raises `Violation` unless the judge accepts that page:x keeps life:x out now."""
+    ledger = ledger_of(life)
     request = pb.CheckRequest(names=["life:x"], owner="cem")
     answer = pb.CheckResponse(revision=life.registry.meta.revision)
     answer.results.add(name="life:x", refusal=records_pb2.EXCLUDED, in_way="page:x")
@@ -68,3 +83,39 @@ def test_a_shared_name_keeps_the_keys_of_an_earlier_policy_until_its_last_row_le
     with pytest.raises(Violation, match="had only these refusals"):
         judge_exclusion(life)
     assert life.decide(register([in_group(life, "life:x", "cem")])).verdict.name == "GRANTED"
+
+
+def test_a_committed_claim_drops_the_keys_of_an_earlier_policy() -> None:
+    """`page` leaves the exclusion group, and then Ann's row claims its name page:x again.
+
+    The name keeps only the keys of that claim, so it no longer keeps life:x out.
+    """
+    life = Life(IN_GROUP, "page")
+    life.put(IN_GROUP, "life")
+    life.decide(register([in_group(life, "page:x", "ann")]))
+    life.put(Policy(), "page")
+    version = namespace_state(life.registry.view(), "page").pending_version
+    life.decide(IndexNames((("page:x", ()),), "page", version))
+    candidate = Candidate("page:x", judgements=life.judged("page:x"))
+    life.decide(Claim("1", "eu", "ann", (candidate,), "page:x", policy_version=version))
+    life.decide(Settle((("1", True),), "eu"))
+
+    wanted = in_group(life, "life:x", "cem")
+    assert life.decide(register([wanted])).verdict.name == "GRANTED"
+    assert ledger_of(life).decided[wanted.request_id].answers[0].verdict == "GRANTED"
+
+
+def test_the_model_knows_that_the_quarantine_of_another_spelling_keeps_the_last_owner_out() -> None:
+    life = Life(Policy(hold_back=HoldBack.fixed(3600)))
+    life.take("user:a")
+    life.let_go("user:a")
+    life.take("user:A", "cy")
+    life.decide(Release(**life.spelled("user:A", "cy"), reconciling=True))
+    assert life.put(Policy(index_owners=True)) == "POLICY_PENDING"
+    version = namespace_state(life.registry.view(), "user").pending_version
+    held_back = ("user:A", "user:a", ()), ("user:a", "user:a", ())
+    life.decide(IndexNames((), "user", version, held_back=held_back))
+
+    wanted = life.wanted("user:a")
+    assert life.decide(register([wanted])).verdict.name == "HELD_BACK"
+    assert ledger_of(life).decided[wanted.request_id].answers[0].verdict == "HELD_BACK"
