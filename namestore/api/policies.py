@@ -15,10 +15,12 @@ from namestore.policy import (
     EMAIL_DOMAINS_MAX,
     EMAIL_FIELDS,
     LIMITS,
+    NO_POLICY,
     RESERVED_WORDS_MAX,
     HoldBack,
     Policy,
     Profile,
+    refuse_missing_profile,
 )
 from namestore.v1 import namespaces_pb2 as pb
 
@@ -34,7 +36,6 @@ _PROFILES = {
     pb.Policy.EMAIL: Profile.EMAIL,
 }
 _PROFILE_NUMBERS = {profile: number for number, profile in _PROFILES.items()}
-_DEFAULT = Policy()
 # Fields with the same form in both.
 _PLAIN = [
     field.name
@@ -47,8 +48,10 @@ def policy_of(message: pb.Policy) -> Policy:
     """Converts a message to a policy. Lists of words are sorted, without duplicates.
 
     Raises:
-        InvalidRequest: A value is invalid; `metadata["field"]` names it.
+        InvalidRequest: The profile is missing, or a value is invalid; `metadata["field"]` names it.
     """
+    if message.profile == pb.Policy.PROFILE_UNSPECIFIED:
+        refuse_missing_profile()
     profile = _PROFILES.get(message.profile)
     if profile is None:
         raise InvalidRequest(
@@ -56,7 +59,7 @@ def policy_of(message: pb.Policy) -> Policy:
             field="policy.profile",
         )
     values: dict[str, Any] = {
-        name: getattr(message, name) or getattr(_DEFAULT, name) for name in _PLAIN
+        name: getattr(message, name) or getattr(NO_POLICY, name) for name in _PLAIN
     }
     values |= {field.name: most for field, most in message.ListFields() if field.name in LIMITS}
     if not message.reservation_default_s:

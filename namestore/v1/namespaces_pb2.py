@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dnamestore/v1/namespaces.proto\x12\x0cnamestore.v1\"A\n\x08HoldBack\x12\x0f\n\x07percent\x18\x01 \x01(\r\x12\x11\n\tminimum_s\x18\x02 \x01(\x04\x12\x11\n\tmaximum_s\x18\x03 \x01(\x04\"\xa8\x06\n\x06Policy\x12-\n\x07profile\x18\x01 \x01(\x0e\x32\x1c.namestore.v1.Policy.Profile\x12\x12\n\ncharacters\x18\x13 \x01(\t\x12\x16\n\x0erequire_letter\x18\x17 \x01(\x08\x12\x12\n\nsafe_start\x18\x18 \x01(\x08\x12\x1b\n\x13living_letters_only\x18\x19 \x01(\x08\x12\x0e\n\x06scoped\x18\x14 \x01(\x08\x12\x12\n\nlength_min\x18\x02 \x01(\r\x12\x12\n\nlength_max\x18\x03 \x01(\r\x12\x0f\n\x07squeeze\x18\x04 \x01(\x08\x12\x13\n\x0blook_alikes\x18\x05 \x01(\x08\x12\x10\n\x08reserved\x18\x06 \x03(\t\x12\x18\n\x10reserved_shipped\x18\x07 \x01(\x08\x12)\n\thold_back\x18\x08 \x01(\x0b\x32\x16.namestore.v1.HoldBack\x12$\n\x17held_back_per_owner_max\x18\x15 \x01(\rH\x00\x88\x01\x01\x12\x1d\n\x15redirect_after_rename\x18\t \x01(\x08\x12 \n\x13names_per_owner_max\x18\n \x01(\rH\x01\x88\x01\x01\x12\x14\n\x0cindex_owners\x18\x16 \x01(\x08\x12\x1d\n\x15reservation_default_s\x18\x0b \x01(\x04\x12\x1d\n\x15reservation_longest_s\x18\x0c \x01(\x04\x12\x19\n\x11\x65mail_tag_domains\x18\r \x03(\t\x12\x1d\n\x15\x65mail_dotless_domains\x18\x0e \x03(\t\x12\x1e\n\x16\x65mail_any_dots_domains\x18\x0f \x03(\t\x12\x1c\n\x14\x65mail_domain_aliases\x18\x10 \x03(\t\x12\x17\n\x0f\x65xclusion_group\x18\x11 \x01(\t\x12\x16\n\tnames_max\x18\x12 \x01(\rH\x02\x88\x01\x01\"7\n\x07Profile\x12\t\n\x05\x45XACT\x10\x00\x12\x08\n\x04SLUG\x10\x01\x12\x0c\n\x08USERNAME\x10\x02\x12\t\n\x05\x45MAIL\x10\x03\x42\x1a\n\x18_held_back_per_owner_maxB\x16\n\x14_names_per_owner_maxB\x0c\n\n_names_max\"\xb7\x01\n\tNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x16\n\x0epolicy_version\x18\x02 \x01(\x04\x12$\n\x06policy\x18\x03 \x01(\x0b\x32\x14.namestore.v1.Policy\x12\x17\n\x0fpending_version\x18\x04 \x01(\x04\x12,\n\x0epending_policy\x18\x05 \x01(\x0b\x32\x14.namestore.v1.Policy\x12\x17\n\x0fpending_through\x18\x06 \x01(\t\"\x9a\x01\n\x13PutNamespaceRequest\x12*\n\tnamespace\x18\x01 \x01(\x0b\x32\x17.namestore.v1.Namespace\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x1d\n\x10\x65xpected_version\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07\x64ry_run\x18\x04 \x01(\x08\x42\x13\n\x11_expected_version\"\xb1\x01\n\x0ePolicyConflict\x12/\n\x04kind\x18\x01 \x01(\x0e\x32!.namestore.v1.PolicyConflict.Kind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\r\n\x05other\x18\x03 \x01(\t\x12\x0f\n\x07message\x18\x04 \x01(\t\"@\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\t\n\x05MOVED\x10\x01\x12\t\n\x05\x45QUAL\x10\x02\x12\x0c\n\x08\x45XCLUDED\x10\x03\"\xaf\x01\n\x14PutNamespaceResponse\x12*\n\tnamespace\x18\x01 \x01(\x0b\x32\x17.namestore.v1.Namespace\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x02 \x01(\x08\x12/\n\tconflicts\x18\x03 \x03(\x0b\x32\x1c.namestore.v1.PolicyConflict\x12\x16\n\x0e\x63onflict_count\x18\x04 \x01(\x04\x12\x10\n\x08revision\x18\x05 \x01(\x04\"#\n\x13GetNamespaceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"B\n\x14GetNamespaceResponse\x12*\n\tnamespace\x18\x01 \x01(\x0b\x32\x17.namestore.v1.Namespace\"+\n\x15ListNamespacesRequest\x12\x12\n\npage_token\x18\x01 \x01(\t\"^\n\x16ListNamespacesResponse\x12+\n\nnamespaces\x18\x01 \x03(\x0b\x32\x17.namestore.v1.Namespace\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t2\xa1\x02\n\nNamespaces\x12U\n\x0cPutNamespace\x12!.namestore.v1.PutNamespaceRequest\x1a\".namestore.v1.PutNamespaceResponse\x12Z\n\x0cGetNamespace\x12!.namestore.v1.GetNamespaceRequest\x1a\".namestore.v1.GetNamespaceResponse\"\x03\x90\x02\x01\x12`\n\x0eListNamespaces\x12#.namestore.v1.ListNamespacesRequest\x1a$.namestore.v1.ListNamespacesResponse\"\x03\x90\x02\x01\x42\x1cP\x01Z\x18namestore/v1;namestorev1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dnamestore/v1/namespaces.proto\x12\x0cnamestore.v1\"A\n\x08HoldBack\x12\x0f\n\x07percent\x18\x01 \x01(\r\x12\x11\n\tminimum_s\x18\x02 \x01(\x04\x12\x11\n\tmaximum_s\x18\x03 \x01(\x04\"\xc1\x06\n\x06Policy\x12-\n\x07profile\x18\x01 \x01(\x0e\x32\x1c.namestore.v1.Policy.Profile\x12\x12\n\ncharacters\x18\x13 \x01(\t\x12\x16\n\x0erequire_letter\x18\x17 \x01(\x08\x12\x12\n\nsafe_start\x18\x18 \x01(\x08\x12\x1b\n\x13living_letters_only\x18\x19 \x01(\x08\x12\x0e\n\x06scoped\x18\x14 \x01(\x08\x12\x12\n\nlength_min\x18\x02 \x01(\r\x12\x12\n\nlength_max\x18\x03 \x01(\r\x12\x0f\n\x07squeeze\x18\x04 \x01(\x08\x12\x13\n\x0blook_alikes\x18\x05 \x01(\x08\x12\x10\n\x08reserved\x18\x06 \x03(\t\x12\x18\n\x10reserved_shipped\x18\x07 \x01(\x08\x12)\n\thold_back\x18\x08 \x01(\x0b\x32\x16.namestore.v1.HoldBack\x12$\n\x17held_back_per_owner_max\x18\x15 \x01(\rH\x00\x88\x01\x01\x12\x1d\n\x15redirect_after_rename\x18\t \x01(\x08\x12 \n\x13names_per_owner_max\x18\n \x01(\rH\x01\x88\x01\x01\x12\x14\n\x0cindex_owners\x18\x16 \x01(\x08\x12\x1d\n\x15reservation_default_s\x18\x0b \x01(\x04\x12\x1d\n\x15reservation_longest_s\x18\x0c \x01(\x04\x12\x19\n\x11\x65mail_tag_domains\x18\r \x03(\t\x12\x1d\n\x15\x65mail_dotless_domains\x18\x0e \x03(\t\x12\x1e\n\x16\x65mail_any_dots_domains\x18\x0f \x03(\t\x12\x1c\n\x14\x65mail_domain_aliases\x18\x10 \x03(\t\x12\x17\n\x0f\x65xclusion_group\x18\x11 \x01(\t\x12\x16\n\tnames_max\x18\x12 \x01(\rH\x02\x88\x01\x01\"P\n\x07Profile\x12\x17\n\x13PROFILE_UNSPECIFIED\x10\x00\x12\t\n\x05\x45XACT\x10\x01\x12\x08\n\x04SLUG\x10\x02\x12\x0c\n\x08USERNAME\x10\x03\x12\t\n\x05\x45MAIL\x10\x04\x42\x1a\n\x18_held_back_per_owner_maxB\x16\n\x14_names_per_owner_maxB\x0c\n\n_names_max\"\xb7\x01\n\tNamespace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x16\n\x0epolicy_version\x18\x02 \x01(\x04\x12$\n\x06policy\x18\x03 \x01(\x0b\x32\x14.namestore.v1.Policy\x12\x17\n\x0fpending_version\x18\x04 \x01(\x04\x12,\n\x0epending_policy\x18\x05 \x01(\x0b\x32\x14.namestore.v1.Policy\x12\x17\n\x0fpending_through\x18\x06 \x01(\t\"\x9a\x01\n\x13PutNamespaceRequest\x12*\n\tnamespace\x18\x01 \x01(\x0b\x32\x17.namestore.v1.Namespace\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x1d\n\x10\x65xpected_version\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07\x64ry_run\x18\x04 \x01(\x08\x42\x13\n\x11_expected_version\"\xb1\x01\n\x0ePolicyConflict\x12/\n\x04kind\x18\x01 \x01(\x0e\x32!.namestore.v1.PolicyConflict.Kind\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\r\n\x05other\x18\x03 \x01(\t\x12\x0f\n\x07message\x18\x04 \x01(\t\"@\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\t\n\x05MOVED\x10\x01\x12\t\n\x05\x45QUAL\x10\x02\x12\x0c\n\x08\x45XCLUDED\x10\x03\"\xaf\x01\n\x14PutNamespaceResponse\x12*\n\tnamespace\x18\x01 \x01(\x0b\x32\x17.namestore.v1.Namespace\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x02 \x01(\x08\x12/\n\tconflicts\x18\x03 \x03(\x0b\x32\x1c.namestore.v1.PolicyConflict\x12\x16\n\x0e\x63onflict_count\x18\x04 \x01(\x04\x12\x10\n\x08revision\x18\x05 \x01(\x04\"#\n\x13GetNamespaceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"B\n\x14GetNamespaceResponse\x12*\n\tnamespace\x18\x01 \x01(\x0b\x32\x17.namestore.v1.Namespace\"+\n\x15ListNamespacesRequest\x12\x12\n\npage_token\x18\x01 \x01(\t\"^\n\x16ListNamespacesResponse\x12+\n\nnamespaces\x18\x01 \x03(\x0b\x32\x17.namestore.v1.Namespace\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t2\xa1\x02\n\nNamespaces\x12U\n\x0cPutNamespace\x12!.namestore.v1.PutNamespaceRequest\x1a\".namestore.v1.PutNamespaceResponse\x12Z\n\x0cGetNamespace\x12!.namestore.v1.GetNamespaceRequest\x1a\".namestore.v1.GetNamespaceResponse\"\x03\x90\x02\x01\x12`\n\x0eListNamespaces\x12#.namestore.v1.ListNamespacesRequest\x1a$.namestore.v1.ListNamespacesResponse\"\x03\x90\x02\x01\x42\x1cP\x01Z\x18namestore/v1;namestorev1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,27 +39,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_HOLDBACK']._serialized_start=47
   _globals['_HOLDBACK']._serialized_end=112
   _globals['_POLICY']._serialized_start=115
-  _globals['_POLICY']._serialized_end=923
+  _globals['_POLICY']._serialized_end=948
   _globals['_POLICY_PROFILE']._serialized_start=802
-  _globals['_POLICY_PROFILE']._serialized_end=857
-  _globals['_NAMESPACE']._serialized_start=926
-  _globals['_NAMESPACE']._serialized_end=1109
-  _globals['_PUTNAMESPACEREQUEST']._serialized_start=1112
-  _globals['_PUTNAMESPACEREQUEST']._serialized_end=1266
-  _globals['_POLICYCONFLICT']._serialized_start=1269
-  _globals['_POLICYCONFLICT']._serialized_end=1446
-  _globals['_POLICYCONFLICT_KIND']._serialized_start=1382
-  _globals['_POLICYCONFLICT_KIND']._serialized_end=1446
-  _globals['_PUTNAMESPACERESPONSE']._serialized_start=1449
-  _globals['_PUTNAMESPACERESPONSE']._serialized_end=1624
-  _globals['_GETNAMESPACEREQUEST']._serialized_start=1626
-  _globals['_GETNAMESPACEREQUEST']._serialized_end=1661
-  _globals['_GETNAMESPACERESPONSE']._serialized_start=1663
-  _globals['_GETNAMESPACERESPONSE']._serialized_end=1729
-  _globals['_LISTNAMESPACESREQUEST']._serialized_start=1731
-  _globals['_LISTNAMESPACESREQUEST']._serialized_end=1774
-  _globals['_LISTNAMESPACESRESPONSE']._serialized_start=1776
-  _globals['_LISTNAMESPACESRESPONSE']._serialized_end=1870
-  _globals['_NAMESPACES']._serialized_start=1873
-  _globals['_NAMESPACES']._serialized_end=2162
+  _globals['_POLICY_PROFILE']._serialized_end=882
+  _globals['_NAMESPACE']._serialized_start=951
+  _globals['_NAMESPACE']._serialized_end=1134
+  _globals['_PUTNAMESPACEREQUEST']._serialized_start=1137
+  _globals['_PUTNAMESPACEREQUEST']._serialized_end=1291
+  _globals['_POLICYCONFLICT']._serialized_start=1294
+  _globals['_POLICYCONFLICT']._serialized_end=1471
+  _globals['_POLICYCONFLICT_KIND']._serialized_start=1407
+  _globals['_POLICYCONFLICT_KIND']._serialized_end=1471
+  _globals['_PUTNAMESPACERESPONSE']._serialized_start=1474
+  _globals['_PUTNAMESPACERESPONSE']._serialized_end=1649
+  _globals['_GETNAMESPACEREQUEST']._serialized_start=1651
+  _globals['_GETNAMESPACEREQUEST']._serialized_end=1686
+  _globals['_GETNAMESPACERESPONSE']._serialized_start=1688
+  _globals['_GETNAMESPACERESPONSE']._serialized_end=1754
+  _globals['_LISTNAMESPACESREQUEST']._serialized_start=1756
+  _globals['_LISTNAMESPACESREQUEST']._serialized_end=1799
+  _globals['_LISTNAMESPACESRESPONSE']._serialized_start=1801
+  _globals['_LISTNAMESPACESRESPONSE']._serialized_end=1895
+  _globals['_NAMESPACES']._serialized_start=1898
+  _globals['_NAMESPACES']._serialized_end=2187
 # @@protoc_insertion_point(module_scope)

@@ -120,7 +120,7 @@ def test_importing_from_a_pipe_reports_a_full_temporary_directory(
 def test_names_that_are_refused_are_reported_with_their_lines(
     run: Run, store: ObservedStore
 ) -> None:
-    store.names.put_namespace("user", Policy(look_alikes=True))
+    store.names.put_namespace("user", Policy(profile="exact", look_alikes=True))
     store.holds("user:two", "somebody")
     store.holds("user:paypal", "o")
     names = "user:one\nuser:two\nuser:paypa1\nuser:paypal\n"

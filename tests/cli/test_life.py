@@ -9,7 +9,7 @@ import pytest
 
 from namestore.client.values import Ending, Holding, NameHistory
 from namestore.errors import Unreachable
-from namestore.policy import HoldBack, Policy, Profile
+from namestore.policy import PRESETS, HoldBack, Policy, Profile
 from tests.cli.conftest import Run
 from tests.support.observed_store import EPOCH, ObservedStore
 
@@ -52,6 +52,33 @@ def test_namespace_set_replaces_the_current_policy(
     stale = run("namespace", "set", "user", "--policy", str(slug), "--expected-version", "0")
     assert stale.exit_code == 1
     assert store.names.get_namespace("user") == in_force
+
+
+def test_a_file_with_only_a_reserved_word_does_not_replace_the_policy(
+    run: Run, store: ObservedStore, tmp_path: Path
+) -> None:
+    assert run("namespace", "set", "user", "--preset", "username").exit_code == 0
+    file = tmp_path / "policy.toml"
+    file.write_text('reserved = ["acme"]')
+    refused = run("namespace", "set", "user", "--policy", str(file))
+    assert (refused.exit_code, "namespace get" in refused.stderr) == (2, True)
+    assert store.names.get_namespace("user").policy == PRESETS["username"]
+
+    present = run("namespace", "get", "user").stdout
+    file.write_text(present.replace("reserved = []", 'reserved = ["acme"]'))
+    changed = run("namespace", "set", "user", "--policy", str(file))
+    assert changed.stdout.splitlines()[1:] == ['  reserved: [] -> ["acme"]']
+
+
+def test_namespace_set_shows_the_rules_that_a_policy_drops(run: Run, store: ObservedStore) -> None:
+    store.names.put_namespace("user", PRESETS["username"])
+    lines = run(
+        "namespace", "set", "user", "--profile", "username", "--dry-run"
+    ).stdout.splitlines()
+    assert "  look_alikes: true -> false" in lines
+    assert (
+        '  hold_back: { percent = 50, minimum_s = 86400, maximum_s = 7776000 } -> "none"' in lines
+    )
 
 
 def test_namespace_set_does_not_wait_ten_minutes_for_a_registry_that_is_down(
@@ -118,7 +145,7 @@ def test_limit_says_whether_there_are_more(
     run: Run, store: ObservedStore, command: tuple[str, ...]
 ) -> None:
     for each in "abc":
-        store.names.put_namespace(each, Policy())
+        store.names.put_namespace(each, Policy(profile="exact"))
         store.names.claims.claim(each * 16, "eu", "ann", names=[f"{each}:name"])
     whole, cut = run(*command, "--limit", "3"), run(*command, "--limit", "2")
     assert (len(whole.stdout.splitlines()), whole.stderr) == (3, "")

@@ -316,7 +316,7 @@ def test_a_released_name_stays_closed_for_30_days_unless_a_row_has_it(
 ) -> None:
     with testing.registry() as names:
         if policy:
-            names.put_namespace("user", policy_from(policy))
+            names.put_namespace("user", policy_from({"profile": "exact"} | policy))
         names.register_many([("user:kept", "1"), ("user:o1", "9"), ("user:gone", "9")])
         reconcile(names, "user", lambda: [("kept", "1")], fix=True, release=True)
         if then == "erase":
@@ -374,7 +374,9 @@ def test_adding_a_database_to_a_record_does_not_close_its_name(store: ObservedSt
 @pytest.mark.parametrize("local_part", ("o1", "ol"))
 def test_a_hold_back_of_a_policy_is_passed_only_as_an_exception(local_part: str) -> None:
     with testing.registry() as names:
-        names.put_namespace("user", policy_from({"look_alikes": True, "hold_back": 3600}))
+        names.put_namespace(
+            "user", policy_from({"profile": "exact", "look_alikes": True, "hold_back": 3600})
+        )
         names.register("user:o1", "9")
         names.release("user:o1", "9")
         report = reconcile(names, "user", lambda: [(local_part, "7")], fix=True)

@@ -21,7 +21,7 @@ def filled(store: ObservedStore) -> ObservedStore:
     store.names.register("user:b\u00f6b", ttl=60)
     store.holds("user:al", "ann")
     store.names.rename("user:al", "user:alice", "ann")
-    store.names.put_namespace("post", Policy())
+    store.names.put_namespace("post", Policy(profile="exact"))
     return store
 
 

@@ -32,7 +32,7 @@ def bounds(request: Any) -> tuple[int, int | None]:
         ("release", ["user:a"], pb.ReleaseResponse(revision=12)),
         ("lookup", ["user:a"], pb.LookupResponse(revision=12)),
         ("lookup_many", [["user:a"]], pb.LookupManyResponse(results=[{"revision": 12}])),
-        ("put_namespace", ["user", Policy()], ns.PutNamespaceResponse(revision=12)),
+        ("put_namespace", ["user", Policy(profile="exact")], ns.PutNamespaceResponse(revision=12)),
         (
             "register_many",
             [["user:a", "user:b", "user:c"]],

@@ -17,7 +17,7 @@ from namestore.contrib.django.fields import (
     name_fields,
 )
 from namestore.errors import NamestoreError
-from namestore.policy import Policy, policy_to
+from namestore.policy import NO_POLICY, Policy, changed_fields, policy_to
 
 _PRESETS = {UniqueEmailField: "email", UniqueSlugField: "slug", UniqueNameField: "username"}
 
@@ -25,14 +25,14 @@ _PRESETS = {UniqueEmailField: "email", UniqueSlugField: "slug", UniqueNameField:
 def differences(current: Policy | None, wanted: Policy) -> list[str]:
     """Describes what applying a policy would change. Empty: nothing."""
     if current is None:
-        return [] if wanted == Policy() else ["no policy yet"]
-    old, new = policy_to(current), policy_to(wanted)
-    return [f"{key}: {old[key]!r} -> {new[key]!r}" for key in new if old[key] != new[key]]
+        return [] if wanted == NO_POLICY else ["no policy yet"]
+    changes = changed_fields(current, wanted)
+    return [f"{key}: {old!r} -> {new!r}" for key, (old, new) in changes.items()]
 
 
 def dropped_rules(current: Policy | None, wanted: Policy) -> list[str]:
     """Returns the fields that the current policy sets, and that the wanted one leaves unset."""
-    old, new, unset = map(policy_to, (current or Policy(), wanted, Policy()))
+    old, new, unset = map(policy_to, (current or NO_POLICY, wanted, NO_POLICY))
     return [key for key in new if old[key] != new[key] == unset[key]]
 
 
@@ -64,7 +64,8 @@ def _check_field(field: UniqueNameField, policy: Policy | None) -> checks.CheckM
             f"The namespace {field.namespace!r} has no policy in the settings. Without one, "
             "'Alice' and 'alice' are two names, and the registry accepts '<script>'.",
             hint=f'Add "{field.namespace}": "{preset}" to NAMESTORE["POLICIES"], or '
-            f'"{field.namespace}": {{}} for no rules. Then run manage.py namestore_policies.',
+            f'"{field.namespace}": {{"profile": "exact"}} for no rules. Then run manage.py '
+            "namestore_policies.",
             obj=field,
             id="namestore.W002",
         )

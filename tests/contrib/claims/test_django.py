@@ -469,7 +469,7 @@ def test_every_title_gets_a_slug_under_a_policy_that_is_shorter_than_the_field(
     names: MemoryStore,
 ) -> None:
     version = names.get_namespace("post").policy_version
-    policy = policy_from({"length_max": 20, "reserved": ["acme*"]})
+    policy = policy_from({"profile": "exact", "length_max": 20, "reserved": ["acme*"]})
     assert names.put_namespace("post", policy, expected_version=version)
     posts = sign_up("alice").post_set
     for title, expected in (

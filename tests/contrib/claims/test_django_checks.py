@@ -29,8 +29,9 @@ SETTINGS = {"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu"}
 
 
 def test_a_correct_project_passes_and_needs_no_migration() -> None:
-    policies = {"user": "username", "post": PRESETS["slug"], "handle": {}, "code": {}}
-    policies |= {"note": {"preset": "slug", "scoped": True}, "folder": {"scoped": True}}
+    exact = {"profile": "exact"}
+    policies = {"user": "username", "post": PRESETS["slug"], "handle": exact, "code": exact}
+    policies |= {"note": {"preset": "slug", "scoped": True}, "folder": exact | {"scoped": True}}
     with override_settings(NAMESTORE=SETTINGS | {"POLICIES": policies}):
         assert checks.run_checks() == []
     loader = MigrationLoader(None)
@@ -55,6 +56,7 @@ def test_a_correct_project_passes_and_needs_no_migration() -> None:
         (SETTINGS | {"POLICIES": {"user": "usernames"}}, "use one of username, slug"),
         (SETTINGS | {"POLICIES": {"user": None}}, "None is not a preset"),
         (SETTINGS | {"POLICIES": {"user": {"scope": True}}}, "did you mean scoped?"),
+        (SETTINGS | {"POLICIES": {"user": {"reserved": ["acme"]}}}, "policy.profile: is missing"),
     ),
 )
 def test_invalid_settings_are_reported(given: Any, advice: str) -> None:

@@ -115,7 +115,9 @@ def test_from_database_is_refused_where_it_cannot_work() -> None:
 
 
 def test_a_plain_copy_is_refused_and_one_in_sql_can_get_its_name_back(names: MemoryStore) -> None:
-    names.put_namespace("user", policy_from({"hold_back": 3600}), expected_version=1)
+    names.put_namespace(
+        "user", policy_from({"profile": "exact", "hold_back": 3600}), expected_version=1
+    )
     user = User.objects.create(username="alice")
     with pytest.raises(NameRefused):
         User(uid=user.uid, username="alice").save(using="other")

@@ -19,7 +19,7 @@ from tests.contrib.claims.django_site.models import Note
 POLICIES = {
     "post": "slug",
     "user": {"preset": "username", "reserved": ["Acme*", "zoé"], "hold_back": "forever"},
-    "code": {},
+    "code": {"profile": "exact"},
 }
 
 
@@ -59,7 +59,8 @@ def test_the_command_applies_what_the_deployment_check_reports(namestore: Memory
 
 def test_a_rule_is_dropped_only_on_request(namestore: MemoryStore) -> None:
     namestore.put_namespace("user", PRESETS["username"])
-    with settings_with({"post": "slug", "user": {"length_max": 20}}):  # the preset is forgotten
+    without_preset = {"profile": "username", "length_max": 20}
+    with settings_with({"post": "slug", "user": without_preset}):
         assert "look_alikes" in apply().partition("exit 1")[2]
         assert [each.policy for each in namestore.list_namespaces()] == [PRESETS["username"]]
         assert "exit" not in apply("--drop-rules")

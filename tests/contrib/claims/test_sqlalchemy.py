@@ -261,7 +261,9 @@ def test_a_slug_is_cut_again_for_a_policy_that_is_shorter_than_the_column(
     session: Session, names: MemoryStore
 ) -> None:
     version = names.get_namespace("post").policy_version
-    assert names.put_namespace("post", Policy(scoped=True, length_max=20), expected_version=version)
+    assert names.put_namespace(
+        "post", Policy(profile="exact", scoped=True, length_max=20), expected_version=version
+    )
     posts = [Post(title="Notes from my first week") for _ in range(2)]
     saved(session, User(username="ann", posts=posts))
     assert [each.slug for each in posts] == ["notes-from-my-first", "notes-from-my-2"]

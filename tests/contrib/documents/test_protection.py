@@ -69,7 +69,7 @@ def test_scopes_and_nested_names_are_protected_whatever_the_collation_is(
         return mongodb.new_collection().database.create_collection("a", collation=ignoring_accents)
 
     site = Site(namestore, new)
-    namestore.put_namespace("page", Policy(scoped=True))
+    namestore.put_namespace("page", Policy(profile="exact", scoped=True))
     pages = site.open(fields={"url.path": Scoped("page", scope="site")})
     site.insert(_id="old", site="a", url={"path": "old"})
     pages.protect()

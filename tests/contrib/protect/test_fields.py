@@ -219,7 +219,7 @@ def test_a_condition_that_differs_from_the_field_is_refused(
 def test_a_protected_slug_is_cut_again_for_a_short_policy(
     names: NameStore, shop: Shop, eu: Site
 ) -> None:
-    assert names.put_namespace(f"{shop.t}-post", Policy(length_max=10))
+    assert names.put_namespace(f"{shop.t}-post", Policy(profile="exact", length_max=10))
     shop.sites = (eu,)
     shop.protect()
     shop.add(0, post := shop.post(title="Notes from my first week"))
@@ -228,7 +228,7 @@ def test_a_protected_slug_is_cut_again_for_a_short_policy(
 
 def test_a_slug_gets_a_free_candidate_at_the_owners_limit(names: NameStore, eu: Site) -> None:
     t = table_name()
-    assert names.put_namespace(t, Policy(names_per_owner_max=1))
+    assert names.put_namespace(t, Policy(profile="exact", names_per_owner_max=1))
     names.register(f"{t}:old", "ann")
     names.register(f"{t}:a", "bob")
     chosen = Claims(names, eu.name).choose(NameChange("ann", f"{t}:old", [f"{t}:a", f"{t}:b"]))

@@ -148,7 +148,9 @@ class Registry:
             await self.node.register_many(pb.RegisterManyRequest(requests=names), _SECONDS)
 
     async def set_policy(self) -> None:
-        policy = namespaces_pb2.Policy(redirect_after_rename=True, names_per_owner_max=20)
+        policy = namespaces_pb2.Policy(
+            profile=namespaces_pb2.Policy.EXACT, redirect_after_rename=True, names_per_owner_max=20
+        )
         policy.hold_back.minimum_s = policy.hold_back.maximum_s = 3600
         space = namespaces_pb2.Namespace(name="user", policy=policy)
         request = namespaces_pb2.PutNamespaceRequest(namespace=space, request_id=b"policy")

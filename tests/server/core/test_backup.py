@@ -21,6 +21,7 @@ def life() -> Life:
     """Names in every state, and one that is older than its namespace's rules."""
     life = Life(
         Policy(
+            profile="exact",
             look_alikes=True,
             hold_back=HoldBack.fixed(3600),
             redirect_after_rename=True,
@@ -96,7 +97,7 @@ def test_until_a_restore_is_complete_nothing_else_changes_the_registry(
     changes = (
         stranger,
         Release(b"3", "user:ann", "o"),
-        PutNamespace(b"4", "user", encode_policy(Policy()), 0),
+        PutNamespace(b"4", "user", encode_policy(Policy(profile="exact")), 0),
     )
     for command in changes:
         verdicts = {outcome.verdict for outcome in registry.decide(command)}

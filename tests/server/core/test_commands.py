@@ -42,7 +42,7 @@ from namestore.server.core.values import encode, encode_policy
 from tests.support.registry_driver import register_each
 
 _PLAIN = register_each("r", "user:a", "user:b")
-_PUT = PutNamespace(b"r", "user", encode_policy(Policy()), 0)
+_PUT = PutNamespace(b"r", "user", encode_policy(Policy(profile="exact")), 0)
 
 
 def test_the_columns_of_a_register_expand_to_rows() -> None:

@@ -40,7 +40,7 @@ def test_an_erased_name_is_not_left_in_the_events_of_an_earlier_owner() -> None:
 
 def test_an_owner_whose_redirect_a_claim_may_restore_is_not_erased_yet() -> None:
     """While Bob's claim is open, only its marks know that the name was Ann's."""
-    life = Life(Policy(redirect_after_rename=True))
+    life = Life(Policy(profile="exact", redirect_after_rename=True))
     life.take("user:a")
     life.rename("user:a", "user:b")
     candidate = Candidate("user:a", judgements=life.judged("user:a"))

@@ -13,7 +13,7 @@ from namestore.server.core import integrity, queries
 from namestore.server.core.commands import Candidate, Claim, Settle, register
 from tests.support.lives import Life
 
-TWO = Policy(hold_back=HoldBack.fixed(3600), held_back_per_owner_max=2)
+TWO = Policy(profile="exact", hold_back=HoldBack.fixed(3600), held_back_per_owner_max=2)
 
 
 def held_back(life: Life, *local_parts: str) -> list[str]:
@@ -32,7 +32,7 @@ def hold(life: Life, local_part: str, seconds: float, owner: str = "ann") -> Non
 
 def test_a_name_without_an_owner_is_held_back_from_everyone() -> None:
     """The next anonymous author must not inherit the links to a deleted or renamed post."""
-    life = Life(Policy(look_alikes=True, hold_back=HoldBack.fixed(3600)))
+    life = Life(Policy(profile="exact", look_alikes=True, hold_back=HoldBack.fixed(3600)))
     hold(life, "gone", 1, owner="")
     life.take("user:old", "")
     assert life.rename("user:old", "user:new", "") == "RENAMED"
@@ -46,7 +46,7 @@ def test_a_name_without_an_owner_is_held_back_from_everyone() -> None:
 @pytest.mark.parametrize(("owner", "verdict"), (("ann", "CLAIMED"), ("", "TAKEN")))
 def test_only_a_row_with_an_owner_can_follow_its_own_deletion(owner: str, verdict: str) -> None:
     """The name would pass from one anonymous row to the next, and never be held back."""
-    life = Life(Policy(hold_back=HoldBack.fixed(3600)))
+    life = Life(Policy(profile="exact", hold_back=HoldBack.fixed(3600)))
     life.take("user:a", owner)
     life.decide(Claim("1", "eu", owner, (), old_name="user:a", policy_version=1))
     candidate = Candidate("user:a", judgements=life.judged("user:a"))
@@ -95,20 +95,20 @@ def test_a_hold_back_that_is_over_does_not_count() -> None:
 
 
 def test_a_name_can_be_held_back_forever() -> None:
-    life = Life(Policy(hold_back=HoldBack.forever()))
+    life = Life(Policy(profile="exact", hold_back=HoldBack.forever()))
     hold(life, "a", 1)
     life.pass_seconds(1000 * 366 * 86400)
     assert (life.take("user:a", "bob"), life.take("user:a")) == ("HELD_BACK", "GRANTED")
 
 
 def test_an_owner_that_renames_an_adopted_name_to_its_look_alike_cannot_have_both() -> None:
-    life = Life(Policy(look_alikes=True, hold_back=HoldBack.fixed(3600)))
+    life = Life(Policy(profile="exact", look_alikes=True, hold_back=HoldBack.fixed(3600)))
     life.decide(register([structs.replace(life.wanted("user:lo"), adopted=True)]))
     assert life.rename("user:lo", "user:10") == "RENAMED"
     assert life.take("user:lo") == "CONFUSABLE"
 
 
-REDIRECTS = Policy(redirect_after_rename=True)
+REDIRECTS = Policy(profile="exact", redirect_after_rename=True)
 
 
 def _redirects(life: Life, days: float) -> list[str]:

@@ -85,7 +85,7 @@ def test_a_reservation_expires_exactly_at_its_end() -> None:
 def test_rename_is_atomic(to_name: str, owner: str, verdict: str) -> None:
     """A conflict leaves the old name unchanged. A name does not conflict with its own
     look-alike."""
-    life = Life(Policy(look_alikes=True, hold_back=HoldBack.fixed(HOUR_S)))
+    life = Life(Policy(profile="exact", look_alikes=True, hold_back=HoldBack.fixed(HOUR_S)))
     life.take("user:o" if to_name == "user:0" else "user:a")
     life.take("user:held", "eve")
     life.take("user:waits", "eve")
@@ -97,7 +97,7 @@ def test_rename_is_atomic(to_name: str, owner: str, verdict: str) -> None:
 
 
 def test_expired_hold_backs_leave_no_keys() -> None:
-    life = Life(Policy(look_alikes=True, hold_back=HoldBack.fixed(60)))
+    life = Life(Policy(profile="exact", look_alikes=True, hold_back=HoldBack.fixed(60)))
     for number in range(10):
         life.take(f"user:{number}x")
         life.let_go(f"user:{number}x")
@@ -112,7 +112,7 @@ def test_expired_hold_backs_leave_no_keys() -> None:
 
 def test_the_newest_hold_back_of_look_alikes_applies_first() -> None:
     """A renamed name and its look-alike are held back for different owners and periods."""
-    life = Life(Policy(look_alikes=True, hold_back=HoldBack(100, 0, 10 * HOUR_S)))
+    life = Life(Policy(profile="exact", look_alikes=True, hold_back=HoldBack(100, 0, 10 * HOUR_S)))
     life.take("user:lo")
     life.pass_seconds(HOUR_S)
     life.rename("user:lo", "user:l0")  # the old one waits an hour for ann
@@ -130,7 +130,7 @@ def test_the_newest_hold_back_of_look_alikes_applies_first() -> None:
 
 def test_of_many_look_alikes_the_longest_hold_back_is_remembered() -> None:
     """An owner may have a name held back with a dozen that look like it."""
-    life = Life(Policy(look_alikes=True, hold_back=HoldBack(100, 600, HOUR_S)))
+    life = Life(Policy(profile="exact", look_alikes=True, hold_back=HoldBack(100, 600, HOUR_S)))
     names = [f"user:{a}{b}{c}{d}" for a in "o0" for b in "l1" for c in "o0" for d in "l1"]
     for number, name in enumerate(names[:12]):
         life.take(name)
@@ -152,7 +152,7 @@ def test_only_its_owner_changes_a_holding(change: type[OwnerCommand]) -> None:
 
 @pytest.mark.parametrize("ttl_ms", (1000, PERMANENT))
 def test_a_hold_back_continues_after_its_owner_briefly_held_the_name_again(ttl_ms: int) -> None:
-    life = Life(Policy(hold_back=HoldBack(100, 0, 10 * HOUR_S)))
+    life = Life(Policy(profile="exact", hold_back=HoldBack(100, 0, 10 * HOUR_S)))
     life.take("user:ann", "ann")
     life.pass_seconds(HOUR_S)
     life.let_go("user:ann", "ann")
@@ -166,7 +166,7 @@ def test_a_hold_back_continues_after_its_owner_briefly_held_the_name_again(ttl_m
 
 
 def test_a_redirect_never_leads_to_a_later_holder() -> None:
-    life = Life(Policy(redirect_after_rename=True))
+    life = Life(Policy(profile="exact", redirect_after_rename=True))
     life.take("user:a", "ann")
     life.rename("user:a", "user:b")
     life.rename("user:b", "user:c")
@@ -179,7 +179,7 @@ def test_a_redirect_never_leads_to_a_later_holder() -> None:
 
 
 def test_a_settle_writes_nothing_that_stays_the_same() -> None:
-    life = Life(Policy(look_alikes=True, index_owners=True, names_per_owner_max=2))
+    life = Life(Policy(profile="exact", look_alikes=True, index_owners=True, names_per_owner_max=2))
     registry, candidate = life.registry, Candidate("user:a", "", life.judged("user:a"))
     life.decide(Claim("1", "eu", "ann", (candidate,), policy_version=1))
     entry = Entry(registry.clock_ms, [encode_command(Settle((("1", True),), "eu"))])

@@ -101,7 +101,7 @@ def test_a_hold_back_is_a_bounded_share_of_the_time_held(
 )
 def test_a_field_out_of_range_is_named_in_the_error(field: str, values: dict[str, Any]) -> None:
     with pytest.raises(InvalidRequest) as refused:
-        Policy(**values)
+        Policy(**{"profile": "exact"} | values)
     assert refused.value.metadata["field"] == f"policy.{field}"
     assert refused.value.message.startswith(f"policy.{field}: ")
 
@@ -136,14 +136,24 @@ def test_the_largest_policy_fits_into_one_entry() -> None:
 
 
 def test_a_policy_is_stored_without_its_defaults() -> None:
-    policy = Policy(length_min=3, hold_back=HoldBack(maximum_s=60))
+    policy = Policy(profile="exact", length_min=3, hold_back=HoldBack(maximum_s=60))
     stored = encode_policy(policy)
-    assert msgpack.decode(stored) == {"length_min": 3, "hold_back": {"maximum_s": 60}}
+    assert msgpack.decode(stored) == {
+        "profile": "exact",
+        "length_min": 3,
+        "hold_back": {"maximum_s": 60},
+    }
     assert decode_policy(stored) == policy
 
 
 @pytest.mark.parametrize(
-    "policy", (Policy(), EVERYTHING, NAME, Policy(hold_back=HoldBack.fixed(9)))
+    "policy",
+    (
+        Policy(profile="exact"),
+        EVERYTHING,
+        NAME,
+        Policy(profile="exact", hold_back=HoldBack.fixed(9)),
+    ),
 )
 def test_a_policy_round_trips_through_values_and_bytes(policy: Policy) -> None:
     values = policy_to(policy)
@@ -163,20 +173,20 @@ def test_a_policy_round_trips_through_values_and_bytes(policy: Policy) -> None:
     ),
 )
 def test_hold_back_is_a_word_or_seconds_or_a_share(value: Any, hold_back: HoldBack) -> None:
-    assert policy_from({"hold_back": value}).hold_back == hold_back
-    assert policy_to(Policy(hold_back=hold_back))["hold_back"] == (value or "none")
+    assert policy_from({"profile": "exact", "hold_back": value}).hold_back == hold_back
+    assert policy_to(Policy(profile="exact", hold_back=hold_back))["hold_back"] == (value or "none")
 
 
 def test_the_ambiguous_word_never_is_refused() -> None:
     with pytest.raises(
         InvalidRequest, match=r'"none" \(released names are free at once\), "forever"'
     ):
-        policy_from({"hold_back": "never"})
+        policy_from({"profile": "exact", "hold_back": "never"})
 
 
 def test_words_are_sorted_and_kept_once() -> None:
-    one = policy_from({"reserved": ["b", "a", "b"]})
-    assert one == policy_from({"reserved": ["a", "b"]})
+    one = policy_from({"profile": "exact", "reserved": ["b", "a", "b"]})
+    assert one == policy_from({"profile": "exact", "reserved": ["a", "b"]})
     assert one.reserved == ("a", "b")
 
 
@@ -205,9 +215,18 @@ def test_an_invalid_setting_is_named_in_the_error(
 ) -> None:
     """A misspelt rule is never silently left out."""
     with pytest.raises(InvalidRequest) as refused:
-        policy_from(values)
+        policy_from({"profile": "exact"} | values)
     assert refused.value.metadata["field"] == field
     assert said in refused.value.message
+
+
+def test_a_policy_names_its_profile_or_a_preset() -> None:
+    with pytest.raises(TypeError, match="profile"):
+        Policy(reserved=["acme"])  # type: ignore[call-arg]
+    with pytest.raises(InvalidRequest, match="namespace get") as refused:
+        policy_from({"reserved": ["acme"]})
+    assert refused.value.metadata["field"] == "policy.profile"
+    assert policy_from({"preset": "slug", "reserved": ["acme"]}).profile is Profile.SLUG
 
 
 def test_a_policy_takes_plain_values_and_timedeltas() -> None:

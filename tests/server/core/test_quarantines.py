@@ -68,7 +68,7 @@ def test_only_the_exempt_database_passes_a_quarantined_name_from_row_to_row(
 
 def test_an_overlooked_row_keeps_its_look_alikes_out_after_the_other_row_is_respelled() -> None:
     """Ian looks like lan. Its other spelling, ian, does not."""
-    life = Life(Policy(look_alikes=True))
+    life = Life(Policy(profile="exact", look_alikes=True))
 
     def spelled(claim_id: str, owner: str, name: str, looks_like: str, old_name: str = "") -> str:
         judgement = Judgement(1, ((int(KeyKind.LOOKS), looks_like),))
@@ -122,7 +122,7 @@ def quarantine_another_spelling(life: Life) -> int:
     life.pass_seconds(1)
     life.take("user:A", "cy")
     life.decide(Release(**life.spelled("user:A", "cy"), reconciling=True))
-    assert life.put(Policy(look_alikes=True)) == "POLICY_PENDING"
+    assert life.put(Policy(profile="exact", look_alikes=True)) == "POLICY_PENDING"
     version = queries.namespace_state(life.registry.view(), "user").pending_version
     held = (("user:a", ()),) if life.owner_of("user:a") else ()
     held_back = ("user:A", "user:a", ()), ("user:a", "user:a", ())
@@ -148,7 +148,7 @@ def test_no_database_is_exempt_from_the_quarantine_of_another_spelling(
 
 
 def test_the_quarantine_of_another_spelling_keeps_the_last_owner_out() -> None:
-    life = Life(Policy(hold_back=HoldBack.fixed(3600)))
+    life = Life(Policy(profile="exact", hold_back=HoldBack.fixed(3600)))
     life.take("user:a")
     life.let_go("user:a")
     quarantine_another_spelling(life)

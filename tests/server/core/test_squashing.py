@@ -62,7 +62,7 @@ def test_squashing_sends_the_last_change_of_each_name(seed: int) -> None:
 
 
 def test_squashing_keeps_policy_events() -> None:
-    life = Life(Policy(length_max=9))
+    life = Life(Policy(profile="exact", length_max=9))
     life.take("user:a")
     life.let_go("user:a")
     kinds = [event.kind for event in latest(life.registry.view(), _events(life))]

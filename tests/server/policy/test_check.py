@@ -31,8 +31,8 @@ def test_squeezed_names_are_equal() -> None:
         (Conflict.EQUAL, "foo_bar", "foo-bar"),
         (Conflict.EQUAL, "fo.obar", "foo-bar"),
     ]
-    assert _found(Policy(squeeze=True), names) == squeezed
-    assert _found(Policy(squeeze=True, look_alikes=True), names) == [
+    assert _found(Policy(profile="exact", squeeze=True), names) == squeezed
+    assert _found(Policy(profile="exact", squeeze=True, look_alikes=True), names) == [
         *squeezed,
         (Conflict.LOOK_ALIKE, "f\u043eobar", "foo-bar"),
     ]

@@ -26,7 +26,9 @@ def _refusal(policy: Policy, local_part: str) -> PolicyRefusal:
 
 
 def test_a_judgement_keeps_the_local_part_as_it_was_given() -> None:
-    assert Judge(Policy()).judge("zoe\u0301") == Judged("zoe\u0301", "zo\u00e9", None, (), None)
+    assert Judge(Policy(profile="exact")).judge("zoe\u0301") == Judged(
+        "zoe\u0301", "zo\u00e9", None, (), None
+    )
     wide = "\uff41lice"  # looks as its canonical form does
     assert _judged(USERS, wide) == Judged(wide, "alice", "alice", (), None)
     assert _judged(USERS, "Alice") == Judged("Alice", "alice", "alice", ("Alice",), None)
@@ -124,7 +126,7 @@ def test_reserved_words_are_refused_with_the_word(local_part: str, word: str) ->
 
 def test_case_does_not_hide_a_look_alike_where_it_is_squeezed() -> None:
     """The profile `exact` keeps it."""
-    judge = Judge(Policy(look_alikes=True, squeeze=True))
+    judge = Judge(Policy(profile="exact", look_alikes=True, squeeze=True))
     for name, other in (("paypal", "paypaI"), ("max", "\u041c\u0410\u0425")):
         assert set(_judged(judge, name).keys) & set(_judged(judge, other).keys)
 
@@ -139,7 +141,7 @@ def test_the_built_in_words_allow_names_of_people_and_projects(local_part: str) 
 
 
 def test_lengths_are_those_of_the_canonical_form_in_code_points() -> None:
-    five = Judge(Policy(length_min=5, length_max=5))
+    five = Judge(Policy(profile="exact", length_min=5, length_max=5))
     assert isinstance(five.judge("\u00e9\u00e9\u00e9\u00e9\u00e9"), Judged)
     assert isinstance(five.judge("e\u0301" * 5), Judged)
     largest = Policy(profile=Profile.USERNAME)
@@ -159,11 +161,14 @@ def test_an_oversized_local_part_is_refused_before_it_is_normalized() -> None:
 
 
 def test_an_invisible_local_part_is_refused_if_look_alikes_are_checked() -> None:
-    assert _refusal(Policy(look_alikes=True), "\u200b\u2060").reason is PolicyReason.NOTHING_VISIBLE
-    assert isinstance(Judge(Policy()).judge("\u200b"), Judged)
+    assert (
+        _refusal(Policy(profile="exact", look_alikes=True), "\u200b\u2060").reason
+        is PolicyReason.NOTHING_VISIBLE
+    )
+    assert isinstance(Judge(Policy(profile="exact")).judge("\u200b"), Judged)
 
 
 def test_the_largest_skeleton_is_within_its_bound() -> None:
-    judged = _judged(Judge(Policy(look_alikes=True)), "\ufdfa" * 170)
+    judged = _judged(Judge(Policy(profile="exact", look_alikes=True)), "\ufdfa" * 170)
     assert judged.skeleton is not None
     assert 5000 < len(judged.skeleton.encode()) <= SKELETON_BYTES_MAX

@@ -126,7 +126,7 @@ async def test_a_policy_that_only_changes_durations_reads_no_name(
     node: Node, fake: FakeEngine
 ) -> None:
     fill(fake, ["Big", "two words"])
-    life = ns.Policy(hold_back=ns.HoldBack(maximum_s=60, minimum_s=60))
+    life = ns.Policy(profile=ns.Policy.EXACT, hold_back=ns.HoldBack(maximum_s=60, minimum_s=60))
     answer = await node.put_namespace(put(life), WAIT)
     assert (answer.accepted, answer.namespace.policy_version) == (True, 3)
     assert len(fake.calls.proposals) == 1
@@ -143,7 +143,7 @@ async def test_a_pending_policy_is_reported_as_pending(node: Node, fake: FakeEng
     fake.after = lambda: None
     fake.refuse_proposals("")
     with pytest.raises(errors.ChangeUnderWay):
-        await node.put_namespace(put(ns.Policy(squeeze=True)), WAIT)
+        await node.put_namespace(put(ns.Policy(profile=ns.Policy.EXACT, squeeze=True)), WAIT)
     answer = await node.put_namespace(put(), WAIT)
     assert (answer.accepted, answer.namespace.policy_version) == (True, 3)
     assert answer.namespace.pending_version == 0

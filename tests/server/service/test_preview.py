@@ -73,7 +73,7 @@ async def checked(node: Any, name: str, owner: str = "") -> pb.CheckResponse.Res
 
 
 async def test_a_check_without_an_owner_assumes_a_new_one(node: Node, fake: FakeEngine) -> None:
-    policy = Policy(names_per_owner_max=1, hold_back=HoldBack.fixed(3600))
+    policy = Policy(profile="exact", names_per_owner_max=1, hold_back=HoldBack.fixed(3600))
     fake.registry.decide(PutNamespace(b"q", "post", encode_policy(policy), 0))
     assert (await node.register(pb.RegisterRequest(name="post:gone"), 5.0)).registered
     await node.release(pb.ReleaseRequest(name="post:gone"), 5.0)
@@ -86,7 +86,7 @@ async def test_a_check_hides_holders_and_names_outside_the_rights(
     node: Node, fake: FakeEngine
 ) -> None:
     for namespace in ("login", "mail"):
-        policy = encode_policy(Policy(exclusion_group="all"))
+        policy = encode_policy(Policy(profile="exact", exclusion_group="all"))
         fake.registry.decide(PutNamespace(namespace.encode(), namespace, policy, 0))
     await node.register(pb.RegisterRequest(name="mail:a", owner="ann"), 5.0)
     for name in ("user:paypal", "user:paypa1", "user:gone", "login:a"):

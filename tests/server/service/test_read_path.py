@@ -57,7 +57,7 @@ async def test_a_waiting_list_blocks_no_lookup(fake: FakeEngine, clock: Clock) -
 async def test_a_slow_judge_does_not_block_a_read_past_its_deadline(
     node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    policy = encode_policy(Policy(squeeze=True, reserved=("never-asked-before",)))
+    policy = encode_policy(Policy(profile="exact", squeeze=True, reserved=("never-asked-before",)))
     fake.registry.decide(PutNamespace(b"p", "user", policy, 0))
     going_on = threading.Event()
     monkeypatch.setattr(policy_check, "compile_policy", lambda _: going_on.wait(WAIT))
@@ -72,7 +72,9 @@ async def test_namespaces_are_listed_page_by_page_in_a_thread(
     node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in "abcde":
-        fake.registry.decide(PutNamespace(name.encode(), name, encode_policy(Policy()), 0))
+        fake.registry.decide(
+            PutNamespace(name.encode(), name, encode_policy(Policy(profile="exact")), 0)
+        )
     threads: list[Any] = []
     fill = responses.fill_namespace
 
@@ -122,7 +124,7 @@ async def test_only_one_policy_is_checked_at_a_time(
 async def test_page_reads_do_not_delay_writes(
     node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    policy = encode_policy(Policy(squeeze=True))
+    policy = encode_policy(Policy(profile="exact", squeeze=True))
     fake.registry.decide(PutNamespace(b"p", "user", policy, 0))
     going_on = threading.Event()
     monkeypatch.setattr(read_path, "list_page", lambda *_, **__: going_on.wait(WAIT))

@@ -120,7 +120,9 @@ async def test_a_feed_sends_only_names_with_its_prefix(stage: Stage) -> None:
         await stage.begun(prefix=prefix, from_revision=1) for prefix in ("user:", "user:a", "post:")
     ]
     await stage.register("user:a", "post:a", "user:b")
-    policy = namespaces_pb2.Namespace(name="user", policy=namespaces_pb2.Policy(length_max=9))
+    policy = namespaces_pb2.Namespace(
+        name="user", policy=namespaces_pb2.Policy(profile=namespaces_pb2.Policy.EXACT, length_max=9)
+    )
     await stage.node.put_namespace(namespaces_pb2.PutNamespaceRequest(namespace=policy), WAIT)
     kinds = ["REGISTERED", "REGISTERED", "POLICY_PENDING", "POLICY_ACTIVE"]
     assert [kind for _, kind, _ in told(await take(whole, 4))] == kinds

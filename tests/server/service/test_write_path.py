@@ -197,7 +197,7 @@ async def test_a_node_that_lags_finds_a_name_by_any_spelling(node: Node, fake: F
 async def test_a_node_that_lags_releases_no_other_name(node: Node, fake: FakeEngine) -> None:
     version = govern(fake, USERNAME)
     late = LateView(fake)
-    govern(fake, Policy(), version)
+    govern(fake, Policy(profile="exact"), version)
     late.passed = True
     await node.register(wish("user:ann"), WAIT)
     late.passed = False
@@ -213,7 +213,7 @@ async def test_a_concurrent_policy_change_releases_no_other_name(
     await node.register(wish("user:ann"), WAIT)
 
     def late() -> None:
-        second = govern(fake, Policy(), version, "user:ann")
+        second = govern(fake, Policy(profile="exact"), version, "user:ann")
         both = Register(
             ("user:ANN",), Mode.INDEPENDENT, (b"q",), ("ann",), judgements=((Judgement(second),),)
         )
@@ -361,7 +361,7 @@ async def test_a_small_write_never_waits_for_the_slow_checks_of_another_caller(
             ]
             calls = [node.register_columns(range(200), register(many), WAIT)]
         else:
-            policy = encode_policy(Policy(reserved=("compiled-by-no-other-test",)))
+            policy = encode_policy(Policy(profile="exact", reserved=("compiled-by-no-other-test",)))
             fake.registry.decide(PutNamespace(b"team", "team", policy, 0))
             calls = [node.register(wish("team:a"), WAIT, "site")]
         await asyncio.gather(*calls)
@@ -441,9 +441,9 @@ async def test_a_retry_under_another_policy_is_not_granted_a_second_name(
     node: Node, fake: FakeEngine, before: tuple[str], after: tuple[str]
 ) -> None:
     """The two policies allow no name in common."""
-    version = govern(fake, Policy(reserved=before))
+    version = govern(fake, Policy(profile="exact", reserved=before))
     first = await node.register_many(candidates("a", "b"), WAIT)
-    govern(fake, Policy(reserved=after), version, f"user:{after[0]}")
+    govern(fake, Policy(profile="exact", reserved=after), version, f"user:{after[0]}")
     again = await node.register_many(candidates("a", "b"), WAIT)
     assert [each.registered for each in again.results] == [
         each.registered for each in first.results
@@ -455,7 +455,7 @@ async def test_a_late_proposal_that_skips_the_granted_name_is_not_granted_anothe
     node: Node, fake: FakeEngine
 ) -> None:
     """The first attempt is delayed. The policy that refused user:a does not apply to post:b."""
-    version = govern(fake, Policy(reserved=("a",)))
+    version = govern(fake, Policy(profile="exact", reserved=("a",)))
     request = candidates("a")
     request.names.append("post:b")
     with pytest.MonkeyPatch.context() as patch:
@@ -463,7 +463,7 @@ async def test_a_late_proposal_that_skips_the_granted_name_is_not_granted_anothe
         patch.setattr(fake, "propose", lambda encoded, *_: delayed.extend(encoded))
         first = asyncio.create_task(node.register_many(request, WAIT))
         await until(lambda: bool(delayed))
-    govern(fake, Policy(), version)
+    govern(fake, Policy(profile="exact"), version)
     assert (await node.register_many(request, WAIT)).results[0].registered
     fake.registry.apply(*map(decode_command, delayed))
     assert fake.registry.names() == {"user:a"}
@@ -579,7 +579,7 @@ async def test_a_node_that_lags_recognizes_a_retry(node: Node, fake: FakeEngine)
 async def test_a_retry_is_recognized_although_a_later_policy_refuses_it(
     node: Node, fake: FakeEngine
 ) -> None:
-    version = govern(fake, Policy())
+    version = govern(fake, Policy(profile="exact"))
     alone = wish(f"{ZOE} and I", request_id=b"r")
     batch = pb.RegisterManyRequest(requests=[wish(f"{BEA} too", request_id=b"b")], mode=ALL)
     first, many = await node.register(alone, WAIT), await node.register_many(batch, WAIT)
@@ -609,7 +609,7 @@ async def test_a_retry_is_recognized_although_its_canonical_name_changed(
 async def test_an_old_policy_refuses_no_batch(node: Node, fake: FakeEngine) -> None:
     version = govern(fake, USERNAME)
     late = LateView(fake)
-    govern(fake, Policy(), version)
+    govern(fake, Policy(profile="exact"), version)
     for _ in ("first", "again"):
         late.passed = False
         told = await node.register_many(PAIR, WAIT)
@@ -669,7 +669,7 @@ async def test_names_that_grow_under_their_policy_are_proposed_in_parts(
 ) -> None:
     """A few hundred long names can grow to megabytes, which exceeds the size of a message between
     nodes."""
-    govern(fake, Policy(squeeze=True, look_alikes=True))
+    govern(fake, Policy(profile="exact", squeeze=True, look_alikes=True))
     grows = "\ufdfa" * 78 + "\ucb94" * 86
     names = [f"user:{number:04}{grows}" for number in range(500)]
     fake.calls.proposals.clear()

@@ -102,7 +102,9 @@ def test_a_jump_of_all_clocks_does_no_lasting_damage(machines: Machines) -> None
     cluster = machines.cluster
     with cluster, logs_of_failures(cluster), cluster.connect(timeout=SERVE_SECONDS) as names:
         cluster.bring_up(SERVE_SECONDS)
-        names.put_namespace("user", Policy(hold_back=HoldBack.fixed(timedelta(days=30))))
+        names.put_namespace(
+            "user", Policy(profile="exact", hold_back=HoldBack.fixed(timedelta(days=30)))
+        )
         if machines.postgres is None:
             eventually(machines.bases, "the first backup", SERVE_SECONDS)
         names.register("user:alice", "ann")

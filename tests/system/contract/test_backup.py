@@ -112,7 +112,7 @@ def test_a_backup_moves_a_registry_between_kinds_of_node(tmp_path: Path) -> None
         return list(names.list()), names.history("user:bob").holdings, names.get_namespace("user")
 
     with embedded.open(tmp_path / "first") as names:
-        names.put_namespace("user", Policy(hold_back=HoldBack.fixed(3600)))
+        names.put_namespace("user", Policy(profile="exact", hold_back=HoldBack.fixed(3600)))
         use(names)
         names.release("user:bob", owner="b")
         names.register("post:missed", owner="c")

@@ -193,7 +193,7 @@ def test_each_change_records_its_caller(node: ServedNode, authority: Authority) 
         admin.update("user:deed", owner="a", new_owner="b")
         admin.rename("user:deed", "user:done", owner="b")
         admin.release("user:deed2", owner="a")
-        admin.put_namespace("deeds", Policy())
+        admin.put_namespace("deeds", Policy(profile="exact"))
         with admin.watch(from_revision=first.revision) as feed:
             events = [next(feed) for _ in range(10)]
         assert [(event.kind, event.by) for event in events] == [

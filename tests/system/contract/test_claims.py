@@ -150,7 +150,7 @@ def test_giving_up_a_name_twice_does_not_take_it_from_its_next_row(names: NameSt
 @pytest.mark.parametrize("limit", ("names_per_owner_max", "names_max"))
 def test_a_name_that_was_just_given_up_passes_no_limit(names: NameStore, limit: str) -> None:
     """A renamed row keeps its place, and a deleted row passes its place on."""
-    names.put_namespace("post", policy_from({limit: 1}))
+    names.put_namespace("post", policy_from({"profile": "exact", limit: 1}))
     names.register("post:a", "ann")
     names.claims.claim("1", "eu", "ann", old_name="post:a")
     names.claims.claim("2", "eu", "ann", names=["post:a"], follows=["1"])
@@ -165,7 +165,7 @@ def test_a_vacated_name_counts_for_the_owner_that_takes_it(
     names: NameStore, old_name: str | None
 ) -> None:
     """Its record stays that of the last owner until all its claims are settled."""
-    names.put_namespace("post", Policy(names_per_owner_max=1))
+    names.put_namespace("post", Policy(profile="exact", names_per_owner_max=1))
     names.register_many([("post:a", "ann"), ("post:c", "bob" if old_name else "cem")])
     names.claims.claim("1", "eu", "ann", old_name="post:a")
     names.claims.claim("2", "eu", "bob", names=["post:a"], old_name=old_name, follows=["1"])
@@ -179,11 +179,11 @@ def test_a_vacated_name_counts_for_the_owner_that_takes_it(
 def test_another_owner_does_not_skip_a_hold_back_that_a_vacated_name_interrupted(
     names: NameStore,
 ) -> None:
-    names.put_namespace("post", Policy(hold_back=HoldBack.fixed(3600)))
+    names.put_namespace("post", Policy(profile="exact", hold_back=HoldBack.fixed(3600)))
     names.register("post:a", "ann")
     names.release("post:a", "ann")
     names.put_namespace(
-        "post", Policy(), expected_version=names.get_namespace("post").policy_version
+        "post", Policy(profile="exact"), expected_version=names.get_namespace("post").policy_version
     )
     names.register("post:a", "ann")
     names.claims.claim("1", "eu", "ann", old_name="post:a")
@@ -203,7 +203,7 @@ def test_another_owner_follows_a_deletion_unless_the_name_is_held_back(names: Na
     names.register("post:a", "ann", b"data")
     names.claims.claim("1", "eu", "ann", old_name="post:a")
     names.claims.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
-    assert names.put_namespace("post", Policy(look_alikes=True))
+    assert names.put_namespace("post", Policy(profile="exact", look_alikes=True))
     names.claims.claim("3", "eu", "ann", old_name="user:ann")
     with pytest.raises(NameTaken):
         names.claims.claim("4", "eu", "bob", names=["user:ann"], follows=["3"])

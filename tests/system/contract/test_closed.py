@@ -183,7 +183,7 @@ def test_fixing_gives_names_to_their_rows_only_while_it_is_closed(
 ) -> None:
     """Lost: ann left "star", and bob, who may have one name, renamed himself to it."""
     with restored_into(tmp_path / "lost") as old:
-        old.put_namespace("user", Policy(names_per_owner_max=1))
+        old.put_namespace("user", Policy(profile="exact", names_per_owner_max=1))
         old.databases.register_many([("user:star", "ann"), ("user:bob", "bob")], database="eu")
         old.claims.claim("c", "eu", "eve", names=["user:moon"])
     options = ("--database", database) if database else ()

@@ -86,7 +86,7 @@ def test_each_of_two_look_alikes_still_excludes_a_third(names: NameStore, freed:
 
 
 def test_every_look_alike_stays_protected_up_to_a_limit(names: NameStore) -> None:
-    names.put_namespace("user", Policy(look_alikes=True))
+    names.put_namespace("user", Policy(profile="exact", look_alikes=True))
     spellings = islice(product("l1", repeat=7), LOOK_ALIKES_MAX + 1)
     first, *others, last = ["user:" + "".join(each) for each in spellings]
     assert all(names.register_many([first, *others], override=True))
@@ -120,7 +120,7 @@ def test_a_rename_with_override_still_holds_the_old_name_back(names: NameStore) 
 
 
 def test_a_new_policy_does_not_keep_a_name_twice_in_a_group(names: NameStore) -> None:
-    grouped = Policy(exclusion_group="people")
+    grouped = Policy(profile="exact", exclusion_group="people")
     names.put_namespace("user", grouped)
     names.register_many(["user:ann", "login:ann"])
     refused = names.put_namespace("login", grouped)

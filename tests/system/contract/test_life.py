@@ -104,7 +104,7 @@ async def test_refusals_of_a_policy_give_their_reasons(names: aio.NameStore) -> 
 
 async def test_a_full_namespace_has_room_again_after_a_release(names: aio.NameStore) -> None:
     assert await names.register("user:old", "me")
-    assert await names.put_namespace("user", Policy(names_max=3))
+    assert await names.put_namespace("user", Policy(profile="exact", names_max=3))
     wanted = [NewName(f"user:{n}", owner=f"o{n}") for n in range(3)]
     whole = await names.register_many(wanted, all_or_nothing=True)
     assert [result.refusal for result in whole] == [None, None, Refusal.NAMESPACE_FULL]
@@ -127,16 +127,16 @@ async def test_a_full_namespace_has_room_again_after_a_release(names: aio.NameSt
 async def test_a_limit_of_zero_allows_no_name(
     names: aio.NameStore, limit: str, refusal: Refusal
 ) -> None:
-    assert await names.put_namespace("user", Policy(**{limit: 0}))
+    assert await names.put_namespace("user", Policy(profile="exact", **{limit: 0}))
     assert (await names.register("user:a", "me")).refusal is refusal
-    assert await names.put_namespace("user", Policy(**{limit: None}))
+    assert await names.put_namespace("user", Policy(profile="exact", **{limit: None}))
     assert await names.register("user:a", "me")
 
 
 async def test_an_owner_at_the_limit_has_room_again_after_a_release(names: aio.NameStore) -> None:
     """The limit applies to every way of getting a name, and does not affect other owners."""
     assert await names.register("user:old", "me")
-    assert await names.put_namespace("user", Policy(names_per_owner_max=2))
+    assert await names.put_namespace("user", Policy(profile="exact", names_per_owner_max=2))
     wanted = [f"user:{n}" for n in range(3)]
     each = await names.register_many(wanted, "me")
     assert [result.refusal for result in each] == [None, Refusal.OWNER_LIMIT, Refusal.OWNER_LIMIT]
@@ -166,13 +166,17 @@ async def test_a_refused_policy_lists_the_conflicting_names(names: aio.NameStore
     assert await names.list_namespaces() == []
     put = await names.put_namespace("user", USERS)
     with pytest.raises(errors.StaleFence):
-        await names.put_namespace("user", Policy(), expected_version=0)
+        await names.put_namespace("user", Policy(profile="exact"), expected_version=0)
     version = put.namespace.policy_version
-    assert await names.put_namespace("user", Policy(length_min=2), expected_version=version)
-    replaced = await names.put_namespace("user", Policy())
-    assert replaced == await names.put_namespace("user", Policy(), request_id=replaced.request_id)
+    assert await names.put_namespace(
+        "user", Policy(profile="exact", length_min=2), expected_version=version
+    )
+    replaced = await names.put_namespace("user", Policy(profile="exact"))
+    assert replaced == await names.put_namespace(
+        "user", Policy(profile="exact"), request_id=replaced.request_id
+    )
     (state,) = await names.list_namespaces()
-    assert (state.name, state.policy) == ("user", Policy())
+    assert (state.name, state.policy) == ("user", Policy(profile="exact"))
 
 
 async def test_renames_leave_redirects_and_history(names: aio.NameStore) -> None:

@@ -198,7 +198,7 @@ def test_an_owner_with_a_pending_name_is_erased_only_after_settling(names: NameS
 
 
 def test_an_owner_with_many_names_is_erased_in_steps(names: NameStore) -> None:
-    names.put_namespace("user", Policy(index_owners=True))
+    names.put_namespace("user", Policy(profile="exact", index_owners=True))
     names.register_many([f"user:{number}" for number in range(300)], OWNER)
     assert names.erase(OWNER) == 300
     assert {event.kind for event in events(names)} == {"POLICY_ACTIVE", "ERASED"}

@@ -178,10 +178,10 @@ def test_characters_restrict_the_canonical_form(names: NameStore) -> None:
 @pytest.mark.parametrize(
     ("values", "words"),
     (
-        ({"characters": "a-z_-."}, "'_-.' is reversed"),
-        ({"characters": "a-z-0-9"}, "write it last"),
-        ({"characters": "[:word:]"}, "not a class"),
-        ({"characters": ["a"]}, "not a string"),
+        ({"profile": "exact", "characters": "a-z_-."}, "'_-.' is reversed"),
+        ({"profile": "exact", "characters": "a-z-0-9"}, "write it last"),
+        ({"profile": "exact", "characters": "[:word:]"}, "not a class"),
+        ({"profile": "exact", "characters": ["a"]}, "not a string"),
         ({"preset": "email", "characters": "a-z"}, "does not apply"),
         ({"preset": "email", "safe_start": True}, "does not apply"),
         ({"preset": "user"}, "use one of username, slug, email"),

@@ -154,7 +154,7 @@ def test_a_node_contacts_only_its_configured_providers(
 
 def test_the_console_reads_bodies_as_the_api_does(node: ServedNode) -> None:
     """Some routes need no token. Bad bodies neither block the node nor count as its errors."""
-    trial = b'{"namespace": {"policy": {}}, "localParts": [%b]}'
+    trial = b'{"namespace": {"policy": {"profile": "EXACT"}}, "localParts": [%b]}'
     with httpx.Client(base_url=node.http, headers={"Content-Type": "application/json"}) as client:
         eventually(lambda: client.get("/readyz").status_code == 200, "it serves")
         for path, body, status in (
@@ -456,6 +456,16 @@ def test_the_console_shows_gaps_and_overdue_sweeps(
     row.get_by_text("/healthz").wait_for()
     assert row.locator(".good").count() == (0 if note else 1)
     assert row.get_by_text("overdue").all_inner_texts() == ([note] if note else [])
+
+
+def test_a_first_policy_in_the_console_needs_a_chosen_profile(page: Any) -> None:
+    sign_in(page, "operator")
+    page.goto("/#/policies/fresh")
+    page.get_by_role("button", name="Apply policy…").click()
+    page.locator("select:invalid").wait_for()
+    page.get_by_label("Kind of name").select_option("SLUG")
+    page.get_by_role("button", name="Apply policy…").click()
+    page.get_by_text("All existing names satisfy these rules.").wait_for()
 
 
 def test_the_console_shows_a_pending_first_policy(page: Any) -> None:

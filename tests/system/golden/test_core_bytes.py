@@ -129,7 +129,9 @@ def life() -> RegistryDriver:
     owners = "ann", "bob", "eve", "fay"
     registry.apply(register([replace(old, request_id=o.encode(), owner=o) for o in owners]))
     registry.apply(release("r4", "post:old"))
-    pending = PutNamespace(b"n4", "user", encode_policy(Policy(length_max=9)), version)
+    pending = PutNamespace(
+        b"n4", "user", encode_policy(Policy(profile="exact", length_max=9)), version
+    )
     registry.apply(
         pending, Restore(((keys.name_key("post:y"), b""),), encode_meta(StateMeta()), is_last=False)
     )

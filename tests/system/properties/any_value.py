@@ -86,7 +86,10 @@ def registers(draw: st.DrawFn) -> core.Register:
     return core.Register(mode=mode, **made)
 
 
-_POLICIES = (Policy(), Policy(look_alikes=True, hold_back=HoldBack.fixed(60)))
+_POLICIES = (
+    Policy(profile="exact"),
+    Policy(profile="exact", look_alikes=True, hold_back=HoldBack.fixed(60)),
+)
 _put = st.builds(
     core.PutNamespace,
     values_of(core.RequestId),

@@ -93,7 +93,7 @@ class Space(NamedTuple):
 
     @property
     def in_force(self) -> Policy:
-        return self.policy or Policy()
+        return self.policy or Policy(profile="exact")
 
 
 class Answer(NamedTuple):

@@ -40,10 +40,11 @@ from tests.system.properties.registry_model import RegistryModel
 
 NAMES = ("user:lo", "user:l0", "user:l-o", "user:b", "post:lo", "post:l0")
 POLICIES = (
-    Policy(),
-    Policy(look_alikes=True, hold_back=HoldBack.fixed(3600)),
-    Policy(squeeze=True, names_per_owner_max=2, redirect_after_rename=True),
+    Policy(profile="exact"),
+    Policy(profile="exact", look_alikes=True, hold_back=HoldBack.fixed(3600)),
+    Policy(profile="exact", squeeze=True, names_per_owner_max=2, redirect_after_rename=True),
     Policy(
+        profile="exact",
         look_alikes=True,
         squeeze=True,
         hold_back=HoldBack(50, 0, 7200),
@@ -51,11 +52,19 @@ POLICIES = (
         reservation_default_s=30,
         reservation_longest_s=60,
     ),
-    Policy(names_per_owner_max=1, hold_back=HoldBack.fixed(60)),
-    Policy(names_max=2, look_alikes=True, redirect_after_rename=True),
-    Policy(hold_back=HoldBack.forever(), held_back_per_owner_max=1, index_owners=True),
-    Policy(hold_back=HoldBack.fixed(60), held_back_per_owner_max=0, names_per_owner_max=0),
+    Policy(profile="exact", names_per_owner_max=1, hold_back=HoldBack.fixed(60)),
+    Policy(profile="exact", names_max=2, look_alikes=True, redirect_after_rename=True),
     Policy(
+        profile="exact", hold_back=HoldBack.forever(), held_back_per_owner_max=1, index_owners=True
+    ),
+    Policy(
+        profile="exact",
+        hold_back=HoldBack.fixed(60),
+        held_back_per_owner_max=0,
+        names_per_owner_max=0,
+    ),
+    Policy(
+        profile="exact",
         look_alikes=True,
         hold_back=HoldBack(100, 60, 7200),
         held_back_per_owner_max=2,
@@ -320,9 +329,9 @@ def _index(namespace: str, count: int, right: bool) -> Make:
         version = space.pending_version or 1
         own = sorted(name for name in model.held if name.startswith(f"{namespace}:"))
         names = [name for name in own if name > space.cursor][:count]
-        keys = [keys_of(space.pending or Policy(), name) for name in names]
+        keys = [keys_of(space.pending or Policy(profile="exact"), name) for name in names]
         held_back = tuple(
-            (name, name.replace("-", ""), keys_of(space.pending or Policy(), name))
+            (name, name.replace("-", ""), keys_of(space.pending or Policy(profile="exact"), name))
             for name in model.held_back_in(namespace)
             if name > space.held_back_cursor
         )

@@ -24,13 +24,16 @@ from tests.support.registry_driver import RegistryDriver
 
 NAMES = ("a:x", "a:y", "a:z") * 3 + ("b:x", "a", ":", "a:x\0a:y")
 LIMITED = Policy(
+    profile="exact",
     look_alikes=True,
     hold_back=HoldBack.fixed(60),
     held_back_per_owner_max=1,
     names_per_owner_max=2,
     names_max=3,
 )
-POLICIES = [encode_policy(policy) for policy in (Policy(), LIMITED, EVERYTHING, NAME)]
+POLICIES = [
+    encode_policy(policy) for policy in (Policy(profile="exact"), LIMITED, EVERYTHING, NAME)
+]
 
 
 def kinds_of(base: type[Command]) -> Iterator[type[Command]]:

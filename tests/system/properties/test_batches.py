@@ -40,7 +40,13 @@ _NAMES = [
     for local_part in ("lo", "l0", "l-o")
     for number in "123456"
 ]
-_ROOMY = Policy(look_alikes=True, names_max=9, names_per_owner_max=4, hold_back=HoldBack.fixed(90))
+_ROOMY = Policy(
+    profile="exact",
+    look_alikes=True,
+    names_max=9,
+    names_per_owner_max=4,
+    hold_back=HoldBack.fixed(90),
+)
 _policies = st.sampled_from((None, _ROOMY, *POLICIES))
 _wanted = st.builds(
     RequestedName,

@@ -13,7 +13,9 @@ from namestore.testing import registry
 
 # Spellings of one name, its look-alikes, another name, and a word that a policy may reserve.
 NAMES = tuple(f"post:{each}" for each in ("lo", "Lo", "1o", "l-o", "other", "admin"))
-HOLDS_BACK = Policy(look_alikes=True, hold_back=HoldBack.fixed(3600), reserved=("admin",))
+HOLDS_BACK = Policy(
+    profile="exact", look_alikes=True, hold_back=HoldBack.fixed(3600), reserved=("admin",)
+)
 
 
 class Step(NamedTuple):
@@ -32,7 +34,7 @@ policies = st.builds(
     look_alikes=st.booleans(),
     squeeze=st.booleans(),
     reserved=st.sampled_from(((), ("admin",))),
-    hold_back=st.sampled_from((HoldBack.fixed(3600), HoldBack.forever(), Policy().hold_back)),
+    hold_back=st.sampled_from((HoldBack.fixed(3600), HoldBack.forever(), HoldBack())),
     held_back_per_owner_max=st.sampled_from((None, None, 1)),
     names_per_owner_max=st.sampled_from((None, None, 1, 2)),
     names_max=st.sampled_from((None, None, 2)),

@@ -65,6 +65,7 @@ def test_a_closed_registry_decides_only_repairs(
 
 _NAMES = "user:lo", "user:10", "user:a", "user:b"
 _POLICY = Policy(
+    profile="exact",
     look_alikes=True,
     hold_back=HoldBack.fixed(5),
     redirect_after_rename=True,

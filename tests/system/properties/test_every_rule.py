@@ -10,6 +10,7 @@ from tests.system.properties.strategies import Ask, Make, Target
 from tests.system.properties.test_registry_model import RegistryMachine
 
 LOOKS = Policy(
+    profile="exact",
     look_alikes=True,
     hold_back=HoldBack.fixed(3600),
     redirect_after_rename=True,
@@ -17,7 +18,11 @@ LOOKS = Policy(
 )
 US = Reach(databases=("us:",))
 FEW = Policy(
-    look_alikes=True, hold_back=HoldBack.forever(), held_back_per_owner_max=1, index_owners=True
+    profile="exact",
+    look_alikes=True,
+    hold_back=HoldBack.forever(),
+    held_back_per_owner_max=1,
+    index_owners=True,
 )
 
 
@@ -69,7 +74,7 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     1.5,
     make._rename(held("post:l0"), "user:b", title=False),
     make._put("user", LOOKS, right=True),
-    make._put("user", Policy(squeeze=True), right=True),
+    make._put("user", Policy(profile="exact", squeeze=True), right=True),
     take("user:l-o", judge=False),
     make._index("user", 1, right=True),
     make._abandon("user"),
@@ -95,7 +100,7 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
     take("user:n", owner="kim"),
     1.0,  # to the millisecond as long as it is held back
     take("user:n", owner="kim"),
-    make._put("post", Policy(names_max=1), right=True),
+    make._put("post", Policy(profile="exact", names_max=1), right=True),
     take("post:b"),
     make._claim(held("user:n"), ["user:m"], "", follow=False),
     -1,

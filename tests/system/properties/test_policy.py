@@ -27,7 +27,7 @@ POLICIES = [
     PRESETS["username"],
     PRESETS["slug"],
     Policy(profile=Profile.USERNAME),
-    Policy(look_alikes=True, squeeze=True, reserved=("a*b", "?m")),
+    Policy(profile="exact", look_alikes=True, squeeze=True, reserved=("a*b", "?m")),
     Policy(profile=Profile.SLUG, look_alikes=True),
     Policy(profile=Profile.USERNAME, look_alikes=True, squeeze=True, reserved_shipped=True),
     Policy(profile=Profile.USERNAME, look_alikes=True, length_min=2, length_max=30),
@@ -180,7 +180,7 @@ _reserved = st.lists(st.text(st.characters(exclude_categories=["Cs"]), min_size=
 @given(_reserved, names)
 def test_any_reserved_word_is_invalid_or_matches_itself(reserved: list[str], name: str) -> None:
     try:
-        judge = Judge(Policy(reserved=tuple(sorted(set(reserved)))))
+        judge = Judge(Policy(profile="exact", reserved=tuple(sorted(set(reserved)))))
     except InvalidRequest:
         return
     judge.judge(name)

@@ -27,7 +27,7 @@ from tests.system.simulation.names_judge import Judge
 from tests.system.simulation.names_model import Asked, Ledger, keys_of
 from tests.system.simulation.watch import Violation
 
-IN_GROUP = Policy(exclusion_group="all")
+IN_GROUP = Policy(profile="exact", exclusion_group="all")
 
 
 def in_group(life: Life, name: str, owner: str) -> RequestedName:
@@ -68,7 +68,7 @@ def test_a_shared_name_keeps_the_keys_of_an_earlier_policy_until_its_last_row_le
     for owner in ("ann", "bob"):
         row = replace(in_group(life, "page:x", owner), adopted=True, may_override=True)
         life.decide(register([row]))
-    life.put(Policy(), "page")
+    life.put(Policy(profile="exact"), "page")
     pending = namespace_state(life.registry.view(), "page").pending_version
     assert (
         life.decide(IndexNames((("page:x", ()),), "page", pending)).verdict.name == "POLICY_ACTIVE"
@@ -93,7 +93,7 @@ def test_a_committed_claim_drops_the_keys_of_an_earlier_policy() -> None:
     life = Life(IN_GROUP, "page")
     life.put(IN_GROUP, "life")
     life.decide(register([in_group(life, "page:x", "ann")]))
-    life.put(Policy(), "page")
+    life.put(Policy(profile="exact"), "page")
     version = namespace_state(life.registry.view(), "page").pending_version
     life.decide(IndexNames((("page:x", ()),), "page", version))
     candidate = Candidate("page:x", judgements=life.judged("page:x"))
@@ -106,12 +106,12 @@ def test_a_committed_claim_drops_the_keys_of_an_earlier_policy() -> None:
 
 
 def test_the_model_knows_that_the_quarantine_of_another_spelling_keeps_the_last_owner_out() -> None:
-    life = Life(Policy(hold_back=HoldBack.fixed(3600)))
+    life = Life(Policy(profile="exact", hold_back=HoldBack.fixed(3600)))
     life.take("user:a")
     life.let_go("user:a")
     life.take("user:A", "cy")
     life.decide(Release(**life.spelled("user:A", "cy"), reconciling=True))
-    assert life.put(Policy(index_owners=True)) == "POLICY_PENDING"
+    assert life.put(Policy(profile="exact", index_owners=True)) == "POLICY_PENDING"
     version = namespace_state(life.registry.view(), "user").pending_version
     held_back = ("user:A", "user:a", ()), ("user:a", "user:a", ())
     life.decide(IndexNames((), "user", version, held_back=held_back))

@@ -64,8 +64,10 @@ _POLICIES = {
     "user": Policy(Profile.USERNAME, reserved_shipped=True, **_STRICT),
     "email": Policy(Profile.EMAIL, look_alikes=True),
     "post": Policy(Profile.USERNAME, scoped=True, **_STRICT),
-    "exact": Policy(reserved_shipped=True, **_STRICT),
-    "words": Policy(reserved=(*(f"*a{'?' * 120}{n}#*" for n in range(15)), "*a*#?*"), **_STRICT),
+    "exact": Policy(profile="exact", reserved_shipped=True, **_STRICT),
+    "words": Policy(
+        profile="exact", reserved=(*(f"*a{'?' * 120}{n}#*" for n in range(15)), "*a*#?*"), **_STRICT
+    ),
 }
 # By token. Rights for a part of a namespace need the policy's spelling of each name.
 _RIGHTS = {

@@ -155,7 +155,9 @@ def live(store: ObservedStore) -> None:
     names.rename("user:old", "user:new", "o")
     names.register("user:held", "o")
     names.release("user:held", "o")
-    pending = NamespaceState("user", 5, rules, 9, Policy(look_alikes=True), "user:m")
+    pending = NamespaceState(
+        "user", 5, rules, 9, Policy(profile="exact", look_alikes=True), "user:m"
+    )
     store.answers |= {
         "get_namespace": lambda *_, **__: pending,
         "list_namespaces": lambda **_: [pending],
