@@ -15,6 +15,9 @@ BATCH_REQUESTS_MAX = 1000
 SMALL_CALL_NAMES_MAX = 32
 PAGE_SIZE_MAX = 1000
 CANDIDATES_MAX = 100
+# A title, a wish for a name and the key of a lock-out are cut to this many code points before they
+# are normalized. Normalizing a long run of combining marks can take quadratic time.
+TYPED_CHARS_MAX = 1000
 # The slugs that one post can try.
 SLUGS_MAX = 16
 # The names that a reset shows.

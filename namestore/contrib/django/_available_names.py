@@ -8,6 +8,7 @@ from django.core.exceptions import ImproperlyConfigured, ValidationError
 from django.db import models, router
 from django.utils.text import slugify
 
+from namestore.api.limits import TYPED_CHARS_MAX
 from namestore.client.values import CheckResult
 from namestore.contrib._claims._rows import is_storable
 from namestore.contrib.django._lookups import name_field
@@ -26,7 +27,7 @@ def available_name(model: type[models.Model], wish: str | None, *, field: str | 
 
     Args:
         model: The model of the new row.
-        wish: Any text, which may be empty or None.
+        wish: Any text, which may be empty or None. It is cut to 1,000 code points.
         field: The field with the name, as for `get_by_name`. It must have no scope.
 
     Raises:
@@ -47,6 +48,7 @@ def available_name(model: type[models.Model], wish: str | None, *, field: str | 
 def _granted(field: UniqueNameField, wish: str) -> Iterator[str]:
     """Yields names that the field's validators and the registry accept, the best first."""
     is_address = "@" in wish  # it must not become public, and a part of it is another person's
+    wish = wish[:TYPED_CHARS_MAX]
     spellings = (
         [wish] if is_address else [each[: field.max_length] for each in (wish, slugify(wish))]
     )

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from namestore._platform import server_packages  # noqa: F401
-from namestore.api.names import LOCAL_PART_BYTES_MAX, shown
+from namestore.api.names import LOCAL_PART_BYTES_MAX, LOCAL_PART_CHARS_MAX, shown
 from namestore.errors import InvalidName
 from namestore.policy import KeyKind, Policy, PolicyDetails, PolicyReason, Profile, details_in
 from namestore.server.policy.characters import Characters
@@ -164,6 +164,8 @@ class Judge:
         """Returns the form of an existing local part. An invalid local part only loses its case."""
         with suppress(InvalidName):
             return self.canonical(local_part)
+        if len(local_part) > LOCAL_PART_CHARS_MAX:
+            return local_part  # no name is stored under it
         plain = unicodedata.normalize("NFC", local_part)
         folded = self.prefix(plain)
         with suppress(InvalidName):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import unicodedata
 from typing import Any
 
 import pytest
@@ -162,6 +163,39 @@ async def test_an_abandoned_read_stops(
     with pytest.raises(asyncio.CancelledError):
         await task
     assert await asyncio.to_thread(ended.wait, WAIT)
+
+
+@pytest.mark.parametrize("has_old_names", (False, True))
+async def test_an_abandoned_check_stops_even_if_no_name_needs_the_state(
+    node: Node, fake: FakeEngine, monkeypatch: pytest.MonkeyPatch, has_old_names: bool
+) -> None:
+    """Each name has a forbidden character. The caller leaves during the first name."""
+    if has_old_names:
+        await node.register(pb.RegisterRequest(name="user:Ann"), WAIT)
+        policy = ns.Policy(profile=ns.Policy.USERNAME)
+        await node.put_namespace(
+            ns.PutNamespaceRequest(namespace=ns.Namespace(name="user", policy=policy)), WAIT
+        )
+    began, has_left, seen = threading.Event(), threading.Event(), set()
+    normalize = unicodedata.normalize
+
+    def noted(form: Any, text: str) -> str:
+        seen.add(text)
+        began.set()
+        has_left.wait(WAIT)
+        return normalize(form, text)
+
+    request = pb.CheckRequest(names=[f"user:\u00e9\0{number}" for number in range(200)])
+    await node.check(request, WAIT)  # compiles the policy
+    monkeypatch.setattr(unicodedata, "normalize", noted)
+    task = asyncio.ensure_future(node.check(request, WAIT))
+    await asyncio.to_thread(began.wait, WAIT)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    has_left.set()
+    await node.check(pb.CheckRequest(names=[request.names[0]] * 200), WAIT)  # in the same thread
+    assert [text for text in seen if "\0" in text] == ["\u00e9\x000"]
 
 
 @pytest.fixture

@@ -26,6 +26,8 @@ export interface Spelled {
   isMalformed?: boolean;
 }
 
+// A longer text is too long in any form, and normalizing it can take quadratic time.
+const NAME_UNITS_MAX = 33 + 4 * LOCAL_PART_BYTES_MAX;
 const TOO_LONG = "this name is too long";
 
 // `override` passes `start`, but not `pattern`.
@@ -70,7 +72,7 @@ export function checkedPolicies(given: Record<string, TestPolicy>): Policies {
 }
 
 export function spell(policies: Policies, displayName: string): Spelled {
-  const text = displayName.normalize("NFC");
+  const text = displayName.length > NAME_UNITS_MAX ? displayName : displayName.normalize("NFC");
   const [, namespace = "", rest = ""] = /^([a-z][a-z0-9-]{0,31}):(.*)$/s.exec(text) ?? [];
   const malformed = namespace ? findingOfForm(rest) : "write a namespace and a colon first";
   if (malformed) {
