@@ -291,6 +291,11 @@ class RemoteState(Protocol):
     may raise `Unavailable`. So the server never reads one on the event loop.
     """
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the database has been out of use for longer than a quick restart takes."""
+        ...
+
     def read(self, read: Callable[[StateView], T]) -> T:
         """Runs a short read in few round trips, usually one. Blocks.
 

@@ -51,6 +51,8 @@ T = TypeVar("T")
 POLL_S = 0.1
 # A node stops serving if the database has been silent for this long.
 _SILENT_S_MAX = 3.0
+# A node notices this late that the database is back: two pauses between polls, and a log-in.
+_RETURN_S = 3 * POLL_S
 _DEADLINES_EVERY_S = 0.05
 # How often a node asks all hosts, and looks for long transactions.
 SURVEY_S = 2.0
@@ -83,6 +85,7 @@ class PostgresEngine:
         # The result of the last poll: the head, when and how fast it came, or why it did not.
         self._head: Head | None = None
         self._heard_at = self._round_trip_s = 0.0
+        self._unanswered_at = inf  # when the first question after the last head was asked
         self._shortest_trip_s = inf  # on this connection; a busy node makes the others longer
         self._clock_ahead_ms = 0
         self._problem = ""
@@ -186,6 +189,15 @@ class PostgresEngine:
         """See `RemoteState.read_from_memory`."""
         return self._state.read_from_memory(read)
 
+    @property
+    def is_cut_off(self) -> bool:
+        """See `RemoteState.is_cut_off`.
+
+        The time counts from a question, not from the last answer. A node that was paused between
+        two polls has heard nothing for long, but its database may be well.
+        """
+        return time.monotonic() - self._unanswered_at > _SILENT_S_MAX + _RETURN_S
+
     @contextmanager
     def _connection(self) -> Iterator[PostgresConnection]:
         connection = self._pool.take()
@@ -219,11 +231,12 @@ class PostgresEngine:
             if self._problem:  # callers must not make the node dial without a pause
                 self._stopped.wait(POLL_S)
             elif time.monotonic() > looked_at + SURVEY_S:
-                looked_at = time.monotonic()
+                looked_at = self._unanswered_at = time.monotonic()  # this can hang like a poll
                 with suppress(Failed):
                     self._long_transaction = self._state.tables.long_transaction(self._polling)
 
     def _poll(self) -> None:
+        self._unanswered_at = min(self._unanswered_at, time.monotonic())
         try:
             self._polling.open()
             began = time.monotonic()
@@ -238,6 +251,7 @@ class PostgresEngine:
             return
         self._keep_time(head)
         self._log_writer(head)
+        self._unanswered_at = inf
         self._head, self._heard_at, self._problem = head, time.monotonic(), ""
         self._round_trip_s = self._heard_at - began
         self._shortest_trip_s = min(self._shortest_trip_s, self._round_trip_s)
