@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError
 from google.rpc import error_details_pb2, status_pb2  # type: ignore[import-untyped]
 
 from namestore import errors
-from namestore.v1 import registry_pb2 as pb
+from namestore.v1 import session_pb2
 
 DOMAIN = "namestore"
 DETAILS_KEY = "grpc-status-details-bin"
@@ -118,9 +118,9 @@ def trailing_metadata(status: status_pb2.Status) -> tuple[tuple[str, bytes], ...
     return ((DETAILS_KEY, status.SerializeToString()),)
 
 
-def call_error(error: errors.NamestoreError, code: Code | None = None) -> pb.CallError:
+def call_error(error: errors.NamestoreError, code: Code | None = None) -> session_pb2.CallError:
     """Returns the information of `rich_status` for a single item of a session."""
-    return pb.CallError(
+    return session_pb2.CallError(
         code=code or status_code(error),
         message=_text(error),
         reason=_reason(error),
@@ -147,7 +147,7 @@ def error_from_details(details: bytes, code: int, text: str) -> errors.Namestore
     return None
 
 
-def error_from_call_error(error: pb.CallError) -> errors.NamestoreError:
+def error_from_call_error(error: session_pb2.CallError) -> errors.NamestoreError:
     """Returns the exception for the error of a session's item."""
     return _error_for(error.reason, error.code, error.message, error.metadata)
 

@@ -15,11 +15,29 @@ from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from namestore.v1 import claims_pb2, cluster_pb2, databases_pb2, namespaces_pb2, registry_pb2
+from namestore.v1 import (
+    claims_pb2,
+    cluster_pb2,
+    databases_pb2,
+    namespaces_pb2,
+    registry_pb2,
+    session_pb2,
+)
 
+_PROTOS = registry_pb2, claims_pb2, databases_pb2, cluster_pb2, namespaces_pb2, session_pb2
 _NEEDS_CLUSTER = {"AddMember", "RemoveMember", "TransferLeadership"}
 _PATIENT = {*_NEEDS_CLUSTER, "PutNamespace", "Erase"}
-_SMALL_ANSWER = {"Register", "Lookup", "Release", "Update", "Confirm", "Rename", "Claim", "Status"}
+_SMALL_ANSWER = {
+    "Register",
+    "RegisterSlug",
+    "Lookup",
+    "Release",
+    "Update",
+    "Confirm",
+    "Rename",
+    "Claim",
+    "Status",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +114,7 @@ def _method(rpc: MethodDescriptor) -> Method:
         writes=writes,
         records_caller=writes and not is_of_cluster,
         streams=rpc.server_streaming,
-        batched=call in registry_pb2.SessionResponse.Answer.DESCRIPTOR.fields_by_name,
+        batched=call in session_pb2.SessionResponse.Answer.DESCRIPTOR.fields_by_name,
         lists=_lists_of(GetMessageClass(rpc.input_type)()),
         patient=rpc.name in _PATIENT,
         small_answer=rpc.name in _SMALL_ANSWER,
@@ -110,7 +128,7 @@ def _method(rpc: MethodDescriptor) -> Method:
 # All rpcs, by name.
 BY_NAME: dict[str, Method] = {
     rpc.name: _method(rpc)
-    for module in (registry_pb2, claims_pb2, databases_pb2, cluster_pb2, namespaces_pb2)
+    for module in _PROTOS
     for service in module.DESCRIPTOR.services_by_name.values()
     for rpc in service.methods
 }
@@ -124,7 +142,7 @@ REGISTER = METHODS[registry_pb2.RegisterRequest]
 REGISTER_MANY = METHODS[registry_pb2.RegisterManyRequest]
 LOOKUP = METHODS[registry_pb2.LookupRequest]
 LOOKUP_MANY = METHODS[registry_pb2.LookupManyRequest]
-SESSION = METHODS[registry_pb2.SessionRequest]
+SESSION = METHODS[session_pb2.SessionRequest]
 EXPORT = METHODS[registry_pb2.ExportRequest]
 WATCH = METHODS[registry_pb2.WatchRequest]
 STATUS = METHODS[cluster_pb2.StatusRequest]

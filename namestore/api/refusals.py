@@ -52,10 +52,10 @@ def sentence(finding: str) -> str:
 
 
 def deciding_place(results: Sequence[tuple[bool, Refusal | None]]) -> int:
-    """Returns the place of the result that answers a request for the first available name.
+    """Returns the place of the result that answers for several names that depend on each other.
 
-    That is the granted name. Otherwise it is a limit, which no other name avoids, or else the first
-    refusal.
+    That is the first granted name. Otherwise it is a limit, which no other name avoids, or else the
+    first refusal.
 
     Args:
         results: For each name, whether it was granted, and its refusal.

@@ -26,7 +26,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from namestore.v1 import records_pb2 as namestore_dot_v1_dot_records__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19namestore/v1/claims.proto\x12\x0cnamestore.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1anamestore/v1/records.proto\"\x87\x02\n\x0c\x43laimRequest\x12\x10\n\x08\x63laim_id\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\r\n\x05owner\x18\x03 \x01(\t\x12\r\n\x05names\x18\x04 \x03(\t\x12\x10\n\x08old_name\x18\x05 \x01(\t\x12\x0f\n\x07\x66ollows\x18\x06 \x03(\t\x12\x15\n\rfrom_database\x18\x07 \x01(\t\x12\x10\n\x08override\x18\x08 \x01(\x08\x12\x16\n\x0eskip_hold_back\x18\t \x01(\x08\x12\x15\n\rskip_redirect\x18\n \x01(\x08\x12(\n\x06others\x18\x0b \x03(\x0b\x32\x18.namestore.v1.OtherClaim\x12\x10\n\x08identity\x18\x0c \x01(\t\"e\n\nOtherClaim\x12\x10\n\x08\x63laim_id\x18\x01 \x01(\t\x12\r\n\x05owner\x18\x02 \x01(\t\x12\r\n\x05names\x18\x03 \x03(\t\x12\x10\n\x08old_name\x18\x04 \x01(\t\x12\x15\n\rfrom_database\x18\x05 \x01(\t\"\xc9\x02\n\rClaimResponse\x12\x0f\n\x07\x63laimed\x18\x01 \x01(\x08\x12(\n\x06record\x18\x02 \x01(\x0b\x32\x18.namestore.v1.NameRecord\x12&\n\x07refusal\x18\x03 \x01(\x0e\x32\x15.namestore.v1.Refusal\x12\x10\n\x08revision\x18\x04 \x01(\x04\x12)\n\x05until\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06in_way\x18\x06 \x01(\t\x12\x0f\n\x07message\x18\x07 \x01(\t\x12\x15\n\rpolicy_reason\x18\x08 \x01(\t\x12\x33\n\x0epolicy_details\x18\t \x01(\x0b\x32\x1b.namestore.v1.PolicyDetails\x12+\n\x06others\x18\n \x03(\x0b\x32\x1b.namestore.v1.ClaimResponse\"[\n\rSettleRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\t\x12\x11\n\tcommitted\x18\x02 \x03(\t\x12\x13\n\x0brolled_back\x18\x03 \x03(\t\x12\x10\n\x08identity\x18\x04 \x01(\t\"D\n\x0eSettleResponse\x12\x0f\n\x07settled\x18\x01 \x03(\t\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x0f\n\x07pending\x18\x03 \x03(\t\"f\n\x11ListClaimsRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\t\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\r\n\x05names\x18\x03 \x03(\t\x12\x12\n\x05owner\x18\x04 \x01(\tH\x00\x88\x01\x01\x42\x08\n\x06_owner\"V\n\x12ListClaimsResponse\x12\'\n\x06\x63laims\x18\x01 \x03(\x0b\x32\x17.namestore.v1.OpenClaim\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x8f\x01\n\tOpenClaim\x12\x10\n\x08\x63laim_id\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x10\n\x08old_name\x18\x05 \x01(\t\x12/\n\x0b\x63reate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xe5\x01\n\x06\x43laims\x12@\n\x05\x43laim\x12\x1a.namestore.v1.ClaimRequest\x1a\x1b.namestore.v1.ClaimResponse\x12\x43\n\x06Settle\x12\x1b.namestore.v1.SettleRequest\x1a\x1c.namestore.v1.SettleResponse\x12T\n\nListClaims\x12\x1f.namestore.v1.ListClaimsRequest\x1a .namestore.v1.ListClaimsResponse\"\x03\x90\x02\x01\x42\x1cP\x01Z\x18namestore/v1;namestorev1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19namestore/v1/claims.proto\x12\x0cnamestore.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1anamestore/v1/records.proto\"\x87\x02\n\x0c\x43laimRequest\x12\x10\n\x08\x63laim_id\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\r\n\x05owner\x18\x03 \x01(\t\x12\r\n\x05names\x18\x04 \x03(\t\x12\x10\n\x08old_name\x18\x05 \x01(\t\x12\x0f\n\x07\x66ollows\x18\x06 \x03(\t\x12\x15\n\rfrom_database\x18\x07 \x01(\t\x12\x10\n\x08override\x18\x08 \x01(\x08\x12\x16\n\x0eskip_hold_back\x18\t \x01(\x08\x12\x15\n\rskip_redirect\x18\n \x01(\x08\x12(\n\x06others\x18\x0b \x03(\x0b\x32\x18.namestore.v1.OtherClaim\x12\x10\n\x08identity\x18\x0c \x01(\t\"e\n\nOtherClaim\x12\x10\n\x08\x63laim_id\x18\x01 \x01(\t\x12\r\n\x05owner\x18\x02 \x01(\t\x12\r\n\x05names\x18\x03 \x03(\t\x12\x10\n\x08old_name\x18\x04 \x01(\t\x12\x15\n\rfrom_database\x18\x05 \x01(\t\"\xd1\x02\n\rClaimResponse\x12\x0f\n\x07\x63laimed\x18\x01 \x01(\x08\x12(\n\x06record\x18\x02 \x01(\x0b\x32\x18.namestore.v1.NameRecord\x12&\n\x07refusal\x18\x03 \x01(\x0e\x32\x15.namestore.v1.Refusal\x12\x10\n\x08revision\x18\x04 \x01(\x04\x12)\n\x05until\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x16\n\x0e\x63onflicts_with\x18\x06 \x01(\t\x12\x0f\n\x07message\x18\x07 \x01(\t\x12\x15\n\rpolicy_reason\x18\x08 \x01(\t\x12\x33\n\x0epolicy_details\x18\t \x01(\x0b\x32\x1b.namestore.v1.PolicyDetails\x12+\n\x06others\x18\n \x03(\x0b\x32\x1b.namestore.v1.ClaimResponse\"[\n\rSettleRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\t\x12\x11\n\tcommitted\x18\x02 \x03(\t\x12\x13\n\x0brolled_back\x18\x03 \x03(\t\x12\x10\n\x08identity\x18\x04 \x01(\t\"D\n\x0eSettleResponse\x12\x0f\n\x07settled\x18\x01 \x03(\t\x12\x10\n\x08revision\x18\x02 \x01(\x04\x12\x0f\n\x07pending\x18\x03 \x03(\t\"f\n\x11ListClaimsRequest\x12\x10\n\x08\x64\x61tabase\x18\x01 \x01(\t\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\r\n\x05names\x18\x03 \x03(\t\x12\x12\n\x05owner\x18\x04 \x01(\tH\x00\x88\x01\x01\x42\x08\n\x06_owner\"V\n\x12ListClaimsResponse\x12\'\n\x06\x63laims\x18\x01 \x03(\x0b\x32\x17.namestore.v1.OpenClaim\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x8f\x01\n\tOpenClaim\x12\x10\n\x08\x63laim_id\x18\x01 \x01(\t\x12\x10\n\x08\x64\x61tabase\x18\x02 \x01(\t\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x10\n\x08old_name\x18\x05 \x01(\t\x12/\n\x0b\x63reate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xe5\x01\n\x06\x43laims\x12@\n\x05\x43laim\x12\x1a.namestore.v1.ClaimRequest\x1a\x1b.namestore.v1.ClaimResponse\x12\x43\n\x06Settle\x12\x1b.namestore.v1.SettleRequest\x1a\x1c.namestore.v1.SettleResponse\x12T\n\nListClaims\x12\x1f.namestore.v1.ListClaimsRequest\x1a .namestore.v1.ListClaimsResponse\"\x03\x90\x02\x01\x42\x1cP\x01Z\x18namestore/v1;namestorev1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,17 +41,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_OTHERCLAIM']._serialized_start=370
   _globals['_OTHERCLAIM']._serialized_end=471
   _globals['_CLAIMRESPONSE']._serialized_start=474
-  _globals['_CLAIMRESPONSE']._serialized_end=803
-  _globals['_SETTLEREQUEST']._serialized_start=805
-  _globals['_SETTLEREQUEST']._serialized_end=896
-  _globals['_SETTLERESPONSE']._serialized_start=898
-  _globals['_SETTLERESPONSE']._serialized_end=966
-  _globals['_LISTCLAIMSREQUEST']._serialized_start=968
-  _globals['_LISTCLAIMSREQUEST']._serialized_end=1070
-  _globals['_LISTCLAIMSRESPONSE']._serialized_start=1072
-  _globals['_LISTCLAIMSRESPONSE']._serialized_end=1158
-  _globals['_OPENCLAIM']._serialized_start=1161
-  _globals['_OPENCLAIM']._serialized_end=1304
-  _globals['_CLAIMS']._serialized_start=1307
-  _globals['_CLAIMS']._serialized_end=1536
+  _globals['_CLAIMRESPONSE']._serialized_end=811
+  _globals['_SETTLEREQUEST']._serialized_start=813
+  _globals['_SETTLEREQUEST']._serialized_end=904
+  _globals['_SETTLERESPONSE']._serialized_start=906
+  _globals['_SETTLERESPONSE']._serialized_end=974
+  _globals['_LISTCLAIMSREQUEST']._serialized_start=976
+  _globals['_LISTCLAIMSREQUEST']._serialized_end=1078
+  _globals['_LISTCLAIMSRESPONSE']._serialized_start=1080
+  _globals['_LISTCLAIMSRESPONSE']._serialized_end=1166
+  _globals['_OPENCLAIM']._serialized_start=1169
+  _globals['_OPENCLAIM']._serialized_end=1312
+  _globals['_CLAIMS']._serialized_start=1315
+  _globals['_CLAIMS']._serialized_end=1544
 # @@protoc_insertion_point(module_scope)

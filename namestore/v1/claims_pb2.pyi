@@ -5,7 +5,7 @@ Claims keep the rows of an application's database and their names together, even
 dies. The integrations of namestore make these calls for you. Use them directly only to integrate
 another stack: docs/claims.md has the protocol.
 
-Names and errors are as in registry.proto. A stream of NameRegistry.Session can also carry Claim
+Names and errors are as in registry.proto. A stream of Sessions.Session can also carry Claim
 and Settle.
 """
 
@@ -163,7 +163,7 @@ class ClaimResponse(_message.Message):
     REFUSAL_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     UNTIL_FIELD_NUMBER: _builtins.int
-    IN_WAY_FIELD_NUMBER: _builtins.int
+    CONFLICTS_WITH_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     POLICY_REASON_FIELD_NUMBER: _builtins.int
     POLICY_DETAILS_FIELD_NUMBER: _builtins.int
@@ -174,7 +174,7 @@ class ClaimResponse(_message.Message):
     """Unset when claimed, and if only other claims of the request are refused."""
     revision: _builtins.int
     """The other fields: see RegisterResponse."""
-    in_way: _builtins.str
+    conflicts_with: _builtins.str
     message: _builtins.str
     policy_reason: _builtins.str
     @_builtins.property
@@ -199,7 +199,7 @@ class ClaimResponse(_message.Message):
         refusal: _records_pb2.Refusal.ValueType = ...,
         revision: _builtins.int = ...,
         until: _timestamp_pb2.Timestamp | None = ...,
-        in_way: _builtins.str = ...,
+        conflicts_with: _builtins.str = ...,
         message: _builtins.str = ...,
         policy_reason: _builtins.str = ...,
         policy_details: _records_pb2.PolicyDetails | None = ...,
@@ -207,7 +207,7 @@ class ClaimResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy_details", b"policy_details", "record", b"record", "until", b"until"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed", b"claimed", "in_way", b"in_way", "message", b"message", "others", b"others", "policy_details", b"policy_details", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "revision", b"revision", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed", b"claimed", "conflicts_with", b"conflicts_with", "message", b"message", "others", b"others", "policy_details", b"policy_details", "policy_reason", b"policy_reason", "record", b"record", "refusal", b"refusal", "revision", b"revision", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

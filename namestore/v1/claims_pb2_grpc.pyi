@@ -5,7 +5,7 @@ Claims keep the rows of an application's database and their names together, even
 dies. The integrations of namestore make these calls for you. Use them directly only to integrate
 another stack: docs/claims.md has the protocol.
 
-Names and errors are as in registry.proto. A stream of NameRegistry.Session can also carry Claim
+Names and errors are as in registry.proto. A stream of Sessions.Session can also carry Claim
 and Settle.
 """
 

@@ -30,14 +30,14 @@ class _RefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refusal.Value
     TAKEN: _Refusal.ValueType  # 1
     """Another owner holds the name: see `record`."""
     RESERVED_WORD: _Refusal.ValueType  # 2
-    """The policy reserves the word: see `in_way`."""
+    """The policy reserves the word: see `conflicts_with`."""
     CONFUSABLE: _Refusal.ValueType  # 3
     """The name looks like one that is held (see `record`) or like another name of the same request
-    (see `in_way`).
+    (see `conflicts_with`).
     """
     HELD_BACK: _Refusal.ValueType  # 4
-    """The name, or the similar name in `in_way`, was released recently. Until `until`, only its last
-    owner can register it. If it had no owner, nobody can.
+    """The name, or the similar name in `conflicts_with`, was released recently. Until `until`, only
+    its last owner can register it. If it had no owner, nobody can.
     """
     OWNER_LIMIT: _Refusal.ValueType  # 5
     """The owner has as many names in the namespace as its policy allows."""
@@ -47,7 +47,7 @@ class _RefusalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refusal.Value
     """
     EXCLUDED: _Refusal.ValueType  # 7
     """Another namespace of the same exclusion group has the name (see `record`), or another name of
-    the same request excludes it (see `in_way`).
+    the same request excludes it (see `conflicts_with`).
     """
     NAMESPACE_FULL: _Refusal.ValueType  # 8
     """The namespace has as many names as its policy allows for all owners together."""
@@ -59,14 +59,14 @@ REFUSAL_UNSPECIFIED: Refusal.ValueType  # 0
 TAKEN: Refusal.ValueType  # 1
 """Another owner holds the name: see `record`."""
 RESERVED_WORD: Refusal.ValueType  # 2
-"""The policy reserves the word: see `in_way`."""
+"""The policy reserves the word: see `conflicts_with`."""
 CONFUSABLE: Refusal.ValueType  # 3
 """The name looks like one that is held (see `record`) or like another name of the same request
-(see `in_way`).
+(see `conflicts_with`).
 """
 HELD_BACK: Refusal.ValueType  # 4
-"""The name, or the similar name in `in_way`, was released recently. Until `until`, only its last
-owner can register it. If it had no owner, nobody can.
+"""The name, or the similar name in `conflicts_with`, was released recently. Until `until`, only
+its last owner can register it. If it had no owner, nobody can.
 """
 OWNER_LIMIT: Refusal.ValueType  # 5
 """The owner has as many names in the namespace as its policy allows."""
@@ -76,7 +76,7 @@ no policy can allow, such as an empty one.
 """
 EXCLUDED: Refusal.ValueType  # 7
 """Another namespace of the same exclusion group has the name (see `record`), or another name of
-the same request excludes it (see `in_way`).
+the same request excludes it (see `conflicts_with`).
 """
 NAMESPACE_FULL: Refusal.ValueType  # 8
 """The namespace has as many names as its policy allows for all owners together."""
@@ -116,7 +116,10 @@ class NameRecord(_message.Message):
     mod_revision: _builtins.int
     """The revision of the last change."""
     database: _builtins.str
-    """The database that has the name's row. Empty: no claim, import or update has named one."""
+    """---- Only operators, integrations or namestore's own client use the fields below. ----
+
+    The database that has the name's row. Empty: no claim, import or update has named one.
+    """
     pending: _builtins.bool
     """Whether a claim is taking the name or giving it up, and is not settled yet."""
     moving_from: _builtins.str
@@ -215,7 +218,7 @@ class PolicyDetails(_message.Message):
       directions); EMAIL_ADDRESS; EMAIL_DOMAIN; EMAIL_DOTS (a stray dot before the @); SCOPE (the
       name has none); NEW_POLICY (the policy that is being applied spells it differently).
     - RESERVED_WORD: LOOK_ALIKE, PREFIX or SUFFIX, if the name looks like, begins with or ends with
-      the word in `in_way`; URL, if it contains that text, which has a meaning in a URL.
+      the word in `conflicts_with`; URL, if it contains that text, which has a meaning in a URL.
     """
     limit: _builtins.int
     """TOO_SHORT and TOO_LONG: the smallest or largest number of characters; of bytes of UTF-8 if

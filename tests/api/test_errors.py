@@ -19,6 +19,7 @@ from namestore.api.errors import (
 from namestore.client.connection import failure_from
 from namestore.server.core import errors as node_errors
 from namestore.v1 import registry_pb2 as pb
+from namestore.v1 import session_pb2
 
 
 def tree(root: type[errors.NamestoreError]) -> list[type[errors.NamestoreError]]:
@@ -43,7 +44,7 @@ def test_status_codes_match_grpc() -> None:
 @pytest.mark.parametrize("kind", tree(errors.NamestoreError))
 def test_every_error_survives_the_wire(kind: type[errors.NamestoreError]) -> None:
     error = kind("words", field="x")
-    item = pb.CallError.FromString(call_error(error).SerializeToString())
+    item = session_pb2.CallError.FromString(call_error(error).SerializeToString())
     for received in (read(error), error_from_call_error(item)):
         assert received is not None
         assert type(received) is (kind if kind.REASON else errors.OutcomeUnknown)
@@ -84,7 +85,7 @@ def test_an_unknown_reason_is_classified_by_its_status(
     code: int, kind: type[errors.NamestoreError]
 ) -> None:
     """An unknown reason of our domain still answers whether it happened."""
-    item = pb.CallError(code=code, reason="OF_A_LATER_VERSION", message="no")
+    item = session_pb2.CallError(code=code, reason="OF_A_LATER_VERSION", message="no")
     assert type(error_from_call_error(item)) is kind
 
 

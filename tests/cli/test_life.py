@@ -130,12 +130,13 @@ def test_history_shows_both_names_of_a_rename(run: Run, store: ObservedStore) ->
 
 
 @pytest.mark.parametrize(
-    ("by", "ending"), (("app", "=1  released  by=app"), ("web", "=1  by=web  released  by=app"))
+    ("by", "ending"),
+    (("app", "=1  released  caller=app"), ("web", "=1  caller=web  released  caller=app")),
 )
 def test_history_names_each_caller_once(
     run: Run, store: ObservedStore, by: str, ending: str
 ) -> None:
-    holding = Holding("ann", EPOCH, EPOCH, 1, Ending.RELEASED, 2, by=by, end_caller="app")
+    holding = Holding("ann", EPOCH, EPOCH, 1, Ending.RELEASED, 2, caller=by, end_caller="app")
     store.answers["history"] = lambda *_, **__: NameHistory((holding,), 2, 1)
     assert run("history", "user:a").stdout.endswith(f"{ending}\n")
 

@@ -19,6 +19,7 @@ from namestore.api.errors import rich_status, trailing_metadata
 from namestore.api.methods import METHODS, SESSION, STATUS
 from namestore.client.connection import Http2Connection, Http2Network, NoAnswer, Silence
 from namestore.v1 import registry_pb2 as pb
+from namestore.v1 import session_pb2
 from tests.system.simulation.world import SimulatedLoop, World
 
 LIST = METHODS[pb.ListRequest]
@@ -179,7 +180,7 @@ def test_a_connection_is_replaced_when_its_stream_ids_run_out(
 def test_sending_respects_the_flow_control_window() -> None:
     scene = Scene()
     call, _ = scene.begin(SESSION)
-    message = pb.SessionRequest()
+    message = session_pb2.SessionRequest()
     message.lookups.names.extend(["user:" + "x" * 1000] * 200)
     scene.on_loop(lambda: call.send(message))
     received = b""

@@ -35,7 +35,7 @@ from namestore.server.core.values import HolderRow, Outcome, Record, Verdict
 from namestore.server.http import problems
 from namestore.server.policy import judge
 from namestore.server.rpc import requests, responses
-from namestore.v1 import claims_pb2, records_pb2
+from namestore.v1 import claims_pb2, records_pb2, session_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.observed_store import observed_store, run_cli
 from tests.support.registry_driver import RegistryDriver
@@ -48,7 +48,7 @@ _CLAIM = {"claim_id": "c", "database": "eu", "owner": "ann", "names": ["user:a"]
 WRITES: tuple[tuple[type[Message], dict[str, Any], Callable[[Any], Any]], ...] = (
     (pb.RegisterRequest, _BASE, requests.register_command),
     (pb.RegisterManyRequest, _BATCH, requests.register_many_command),
-    (pb.SessionRequest.Registers, _COLUMNS, requests.register_columns),
+    (session_pb2.SessionRequest.Registers, _COLUMNS, requests.register_columns),
     (pb.ReleaseRequest, _BASE, requests.release_command),
     (pb.ConfirmRequest, _BASE, requests.confirm_command),
     (pb.UpdateRequest, _BASE, requests.update_command),
@@ -61,7 +61,7 @@ WRITES: tuple[tuple[type[Message], dict[str, Any], Callable[[Any], Any]], ...] =
 _OF_THE_CALL = {"ids", "timeout_ms", "short_answer", "repair"}
 
 
-def _one_by_one(columns: pb.SessionRequest.Registers) -> list[Any]:
+def _one_by_one(columns: session_pb2.SessionRequest.Registers) -> list[Any]:
     """What columns mean if one of their names is unusual."""
     return [
         requests.register_command(call.request) for call in requests.register_calls(columns, [0])
@@ -93,7 +93,7 @@ def _python_type(field: Any) -> type:
 
 @pytest.mark.parametrize(
     ("kind", "base", "command"),
-    (*WRITES, (pb.SessionRequest.Registers, _COLUMNS, _one_by_one)),
+    (*WRITES, (session_pb2.SessionRequest.Registers, _COLUMNS, _one_by_one)),
 )
 def test_every_field_of_a_write_is_in_its_command(
     kind: type[Message], base: dict[str, Any], command: Callable[[Any], Any]
@@ -132,11 +132,11 @@ def test_every_text_of_a_write_has_a_maximum_size(
 
 
 def test_every_column_must_have_the_length_of_the_others() -> None:
-    for field in pb.SessionRequest.Registers.DESCRIPTOR.fields:
+    for field in session_pb2.SessionRequest.Registers.DESCRIPTOR.fields:
         if field.is_repeated:
             columns: Any = _COLUMNS | {field.name: _other(field) * 2}
             with pytest.raises(requests.InvalidRequest):
-                requests.check_columns(pb.SessionRequest(registers=columns))
+                requests.check_columns(session_pb2.SessionRequest(registers=columns))
 
 
 def test_every_field_of_a_record_is_returned() -> None:
@@ -209,7 +209,9 @@ def test_every_refusal_has_a_message_that_hides_the_holder(name: str) -> None:
     else:
         registry = RegistryDriver()
         registry.decide(register([RequestedName("user:secret", b"s", "secret")]))
-        result = Outcome(Verdict[name], 1, registry.record("user:secret"), in_way="user:secret")
+        result = Outcome(
+            Verdict[name], 1, registry.record("user:secret"), conflicts_with="user:secret"
+        )
         expected = Refusal[name].message
     response = responses.register_response(result)
     refused = register_result_from("user:a", response, b"r")

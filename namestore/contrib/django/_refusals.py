@@ -81,7 +81,7 @@ def message_for(answer: Answer) -> str:
     if reason == "OTHER":  # an unknown reason of a policy still means that it does not allow it
         keys = keys[-1:]
     message = next(MESSAGES[key] for key in keys if key in MESSAGES)
-    word = answer.in_way or ""
+    word = answer.conflicts_with or ""
     return message % {
         "limit": details.limit,
         "word": word if details.rule == "URL" else word.strip("*"),

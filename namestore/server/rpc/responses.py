@@ -49,11 +49,13 @@ from namestore.server.core.values import (
 )
 from namestore.server.policy.check import Conflict, Finding
 from namestore.server.policy.judge import PolicyRefusal
-from namestore.v1 import claims_pb2, namespaces_pb2, records_pb2
+from namestore.v1 import claims_pb2, namespaces_pb2, records_pb2, session_pb2
 from namestore.v1 import registry_pb2 as pb
 
 # The responses that can refuse a new name.
-Refusable = pb.RegisterResponse | pb.RenameResponse | claims_pb2.ClaimResponse
+Refusable = (
+    pb.RegisterResponse | pb.RegisterSlugResponse | pb.RenameResponse | claims_pb2.ClaimResponse
+)
 
 # Refusals by verdict. Both have the same names.
 _REFUSALS = {
@@ -201,11 +203,16 @@ def register_many_response(
         if is_reused and request.names:
             raise _reused_in_names(place)
         _fill_register(response.results.add(), result, f"requests[{place}].")
+    not_registered = sum(not each.registered for each in response.results)
+    if request.mode == pb.RegisterManyRequest.FIRST:
+        response.succeeded = not_registered < len(results)
+    else:
+        response.succeeded = not_registered == 0
     return response
 
 
 def fill_registered(
-    response: pb.SessionResponse, ids: Sequence[int], results: Results
+    response: session_pb2.SessionResponse, ids: Sequence[int], results: Results
 ) -> Sequence[int]:
     """Adds the answers to registrations in columns. `ids` are the ids of the calls.
 
@@ -288,7 +295,7 @@ def _fill_refusal(response: Refusable, result: Result) -> bool:
             response.policy_details.CopyFrom(records_pb2.PolicyDetails(**asdict(refusal.details)))
         if refusal.reason is PolicyReason.RESERVED_WORD:
             response.refusal = records_pb2.RESERVED_WORD
-            response.in_way = refusal.word
+            response.conflicts_with = refusal.word
         else:
             response.refusal = records_pb2.INVALID_BY_POLICY
             response.policy_reason = refusal.reason.value
@@ -299,8 +306,8 @@ def _fill_refusal(response: Refusable, result: Result) -> bool:
     response.message = refusals.Refusal[result.verdict.name].message
     if result.until_ms:
         fill_time(response.until, result.until_ms)
-    if result.in_way:
-        response.in_way = result.in_way
+    if result.conflicts_with:
+        response.conflicts_with = result.conflicts_with
     _fill_outcome(response, result)
     return True
 
@@ -404,8 +411,8 @@ def settle_response(command: Settle, results: Sequence[Result]) -> claims_pb2.Se
             )
         if outcome.verdict is Verdict.SETTLED:
             response.settled.append(claim_id)
-        if outcome.in_way:
-            response.pending.append(outcome.in_way)
+        if outcome.conflicts_with:
+            response.pending.append(outcome.conflicts_with)
         response.revision = outcome.revision
     return response
 
@@ -447,7 +454,7 @@ def _decided(result: Result) -> Outcome:
 
 def check_label(outcome: Outcome) -> None:
     """Raises the error for an outcome that refuses the caller's use of a label."""
-    label = outcome.in_way
+    label = outcome.conflicts_with
     match outcome.verdict:
         case Verdict.WRONG_DATABASE:
             problem = (
@@ -552,8 +559,8 @@ def fill_lookup(
 
 
 def fill_found(
-    response: pb.SessionResponse,
-    lookups: pb.SessionRequest.Lookups,
+    response: session_pb2.SessionResponse,
+    lookups: session_pb2.SessionRequest.Lookups,
     found: Iterable[tuple[Record | None, Record | None]],
     revision: int,
 ) -> None:
@@ -591,11 +598,12 @@ def fill_found(
         )
 
 
+_CONVERTED_IN_HOLDING = "from_time", "to_time", "caller", "end_kind", "renamed_from", "renamed_to"
 # The fields of a holding with the same name and form in the core.
 _SAME_IN_HOLDING = tuple(
     field.name
     for field in pb.HistoryResponse.Holding.DESCRIPTOR.fields
-    if field.name not in ("from_time", "to_time", "ended_by", "renamed_from", "renamed_to")
+    if field.name not in _CONVERTED_IN_HOLDING
 )
 
 
@@ -603,11 +611,12 @@ def fill_holding(message: pb.HistoryResponse.Holding, holding: StoredHolding) ->
     """Fills an empty message with a period in which an owner held a name."""
     for name in _SAME_IN_HOLDING:
         setattr(message, name, getattr(holding, name))
+    message.caller = holding.by
     fill_time(message.from_time, holding.from_ms)
-    if holding.ended_by is not None:
+    if holding.end_kind is not None:
         fill_time(message.to_time, holding.to_ms)
         # The numbers are equal. A test compares the names.
-        message.ended_by = pb.Event.Kind.ValueType(holding.ended_by)
+        message.end_kind = pb.Event.Kind.ValueType(holding.end_kind)
 
 
 # -- events -------------------------------------------------------------------------------------
@@ -621,7 +630,7 @@ def event_message(event: Event) -> pb.Event:
         kind=pb.Event.Kind.ValueType(event.kind),
         other_name=event.other_name,
         namespace=event.namespace,
-        by=event.by,
+        caller=event.by,
         override=event.override,
         create_revision=event.create_revision,
     )

@@ -20,7 +20,7 @@ pytestmark = [
 ]
 
 
-def test_the_guide_registers_a_name_and_replaces_a_taken_sha(tmp_path: Path) -> None:
+def test_the_guide_registers_a_name_and_a_post(tmp_path: Path) -> None:
     sign_up, post = re.findall(r"(?ms)^```sh\n(.*?)^```$", GUIDE.read_text())
     with served_node(tmp_path) as node, NameStore(node.endpoint) as names:
 
@@ -32,6 +32,5 @@ def test_the_guide_registers_a_name_and_replaces_a_taken_sha(tmp_path: Path) -> 
         assert '"registered": true' in run(sign_up)
         assert '"refusal": "TAKEN"' in run(sign_up)
         assert names.lookup("user:alice").owner == "account-1"
-        first, second = run(post).strip(), run(post).strip()
-        assert first != second
-        assert [each.name for each in names.list("post:")] == sorted([first, second])
+        assert '"name": "post:hello-world"' in run(post)
+        assert '"name": "post:hello-world-2"' in run(post)

@@ -21,6 +21,7 @@ from namestore.server.core.commands import (
 )
 from namestore.server.rpc import requests
 from namestore.v1 import registry_pb2 as pb
+from namestore.v1 import session_pb2
 from tests.support.batches import member_requests
 
 ALL = pb.RegisterManyRequest.ALL_OR_NOTHING
@@ -195,31 +196,35 @@ def test_list_pages_are_bounded_and_tokens_belong_to_their_prefix() -> None:
 # -- sessions -----------------------------------------------------------------------------------
 
 
-def registers(**fields: Any) -> pb.SessionRequest.Registers:
+def registers(**fields: Any) -> session_pb2.SessionRequest.Registers:
     whole = {
         "ids": [1, 2],
         "names": ["user:a", "user:b"],
         "owners": ["ann", ""],
         "request_ids": [b"r1", b"r2"],
     }
-    return pb.SessionRequest.Registers(**(whole | fields))
+    return session_pb2.SessionRequest.Registers(**(whole | fields))
 
 
 @pytest.mark.parametrize(
     "column",
-    [each.name for each in pb.SessionRequest.Registers.DESCRIPTOR.fields if each.is_repeated],
+    [
+        each.name
+        for each in session_pb2.SessionRequest.Registers.DESCRIPTOR.fields
+        if each.is_repeated
+    ],
 )
 def test_columns_of_different_lengths_are_refused(column: str) -> None:
     one = {"ids": 7, "ttls_ms": 7}.get(column, b"a")
     with pytest.raises(InvalidRequest, match="different lengths"):
-        requests.check_columns(pb.SessionRequest(registers=registers(**{column: [one]})))
+        requests.check_columns(session_pb2.SessionRequest(registers=registers(**{column: [one]})))
 
 
 def test_columns_are_bounded() -> None:
     many_ids = range(BATCH_REQUESTS_MAX + 1)
-    lookups = pb.SessionRequest.Lookups(ids=many_ids, names=["user:a"] * len(many_ids))
+    lookups = session_pb2.SessionRequest.Lookups(ids=many_ids, names=["user:a"] * len(many_ids))
     with pytest.raises(InvalidRequest, match="at most 1000"):
-        requests.check_columns(pb.SessionRequest(lookups=lookups))
+        requests.check_columns(session_pb2.SessionRequest(lookups=lookups))
 
 
 @pytest.mark.parametrize(
@@ -248,12 +253,12 @@ def test_names_that_are_not_ascii_stay_in_their_column() -> None:
 
 
 def test_columns_mean_the_same_as_items() -> None:
-    first = pb.SessionRequest.Item(id=9, release=pb.ReleaseRequest(name="user:z"))
+    first = session_pb2.SessionRequest.Item(id=9, release=pb.ReleaseRequest(name="user:z"))
     stale: Any = {"consistency": pb.STALE, "min_revision": 4, "max_staleness": {"seconds": 2}}
-    request = pb.SessionRequest(
+    request = session_pb2.SessionRequest(
         items=[first],
         registers=registers(timeout_ms=70, payloads=[b"", b"p"], ttls_ms=[-1, 1500]),
-        lookups=pb.SessionRequest.Lookups(ids=[3], names=["user:c"], **stale),
+        lookups=session_pb2.SessionRequest.Lookups(ids=[3], names=["user:c"], **stale),
     )
     requests.check_columns(request)
     (item,) = requests.item_calls(request)

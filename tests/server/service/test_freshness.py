@@ -11,7 +11,7 @@ import pytest
 from namestore import errors
 from namestore.server.engines.interface import BarrierDone
 from namestore.server.service.node import Node
-from namestore.v1 import cluster_pb2
+from namestore.v1 import cluster_pb2, session_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.server.conftest import Clock, node_with
 from tests.support.eventually import turns, until
@@ -25,7 +25,7 @@ READS = {
     "check": (pb.CheckRequest, {"names": ["user:a"]}),
     "list": (pb.ListRequest, {}),
     "history": (pb.HistoryRequest, {"name": "user:a"}),
-    "lookup_columns": (pb.SessionRequest.Lookups, {"ids": [1], "names": ["user:a"]}),
+    "lookup_columns": (session_pb2.SessionRequest.Lookups, {"ids": [1], "names": ["user:a"]}),
 }
 
 

@@ -19,6 +19,7 @@ from namestore.server.service.node import Node
 from namestore.server.service.pacing import Pacer
 from namestore.server.service.session import Session
 from namestore.v1 import registry_pb2 as pb
+from namestore.v1 import session_pb2
 from tests.support.fake_engine import FakeEngine
 
 WAIT = 30.0
@@ -43,8 +44,11 @@ async def test_the_calls_of_a_session_leave_room_in_each_turn(
         return local_part
 
     monkeypatch.setattr(Judge, "canonical", canonical)
-    lookups = pb.SessionRequest.Lookups(ids=range(600), names=["user:a"] * 600)
-    unread = [None, pb.SessionRequest(lookups=lookups, traceparent="1").SerializeToString()]
+    lookups = session_pb2.SessionRequest.Lookups(ids=range(600), names=["user:a"] * 600)
+    unread = [
+        None,
+        session_pb2.SessionRequest(lookups=lookups, traceparent="1").SerializeToString(),
+    ]
 
     class Stream:
         async def read(self) -> bytes | None:

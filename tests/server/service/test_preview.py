@@ -62,9 +62,9 @@ async def test_a_check_matches_the_registration(
     for field in ("refusal", "until", "message", "policy_reason", "policy_details"):
         assert getattr(check, field) == getattr(answer, field), field
     if check.available:
-        assert (check.name, check.in_way) == (answer.record.name, "")
+        assert (check.name, check.conflicts_with) == (answer.record.name, "")
     else:
-        assert check.in_way == (answer.in_way or answer.record.name)
+        assert check.conflicts_with == (answer.conflicts_with or answer.record.name)
 
 
 async def checked(node: Any, name: str, owner: str = "") -> pb.CheckResponse.Result:
@@ -91,10 +91,10 @@ async def test_a_check_hides_holders_and_names_outside_the_rights(
     await node.register(pb.RegisterRequest(name="mail:a", owner="ann"), 5.0)
     for name in ("user:paypal", "user:paypa1", "user:gone", "login:a"):
         assert "ann" not in str(await checked(node, name))
-    assert (await checked(node, "login:a")).in_way == "mail:a"
+    assert (await checked(node, "login:a")).conflicts_with == "mail:a"
     page = GuardedNode(node, Caller("page", Rights(["check:login:"])))
     check = await checked(page, "login:a")
-    assert (check.refusal, check.in_way) == (records_pb2.EXCLUDED, "")
+    assert (check.refusal, check.conflicts_with) == (records_pb2.EXCLUDED, "")
 
 
 async def test_a_policy_is_tried_on_local_parts(node: Node) -> None:

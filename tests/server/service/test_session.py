@@ -18,14 +18,14 @@ from namestore.server.core.commands import PutNamespace
 from namestore.server.core.values import encode_policy
 from namestore.server.service.node import Node
 from namestore.server.service.session import WINDOW_NAMES, Session
-from namestore.v1 import claims_pb2, records_pb2
+from namestore.v1 import claims_pb2, records_pb2, session_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.server.conftest import node_with
 from tests.support.eventually import until
 from tests.support.fake_engine import FakeEngine
 
-Item = pb.SessionRequest.Item
-Registers, Lookups = pb.SessionRequest.Registers, pb.SessionRequest.Lookups
+Item = session_pb2.SessionRequest.Item
+Registers, Lookups = session_pb2.SessionRequest.Registers, session_pb2.SessionRequest.Lookups
 
 
 class Caller:
@@ -41,7 +41,7 @@ class Caller:
 
     def __init__(self, node: Node) -> None:
         self.node = node
-        self.answers: dict[int, pb.SessionResponse.Answer] = {}
+        self.answers: dict[int, session_pb2.SessionResponse.Answer] = {}
         self.granted: dict[int, int] = {}
         self.records: dict[int, NameRecord] = {}
         self.found: dict[int, int] = {}
@@ -62,7 +62,7 @@ class Caller:
 
     async def write(self, message: bytes) -> None:
         await self.reads.wait()
-        response = pb.SessionResponse.FromString(message)
+        response = session_pb2.SessionResponse.FromString(message)
         new = [answer.id for answer in response.answers]
         self.answers |= {answer.id: answer for answer in response.answers}
         for run in response.granted:
@@ -81,7 +81,7 @@ class Caller:
 
     def say(self, *items: Item, **columns: Any) -> None:
         """Sends one message."""
-        self.unread.append(pb.SessionRequest(items=items, **columns).SerializeToString())
+        self.unread.append(session_pb2.SessionRequest(items=items, **columns).SerializeToString())
         self._said.set()
 
     async def heard(self, *ids: int) -> None:
@@ -275,12 +275,12 @@ async def test_nothing_is_read_from_a_caller_that_does_not_read(caller: Caller) 
 @pytest.mark.parametrize(
     ("request_", "words"),
     (
-        (pb.SessionRequest(registers=Registers(ids=[1])), "different lengths"),
-        (pb.SessionRequest(items=[Item(id=1)] * (WINDOW_NAMES + 1)), "4097 calls"),
+        (session_pb2.SessionRequest(registers=Registers(ids=[1])), "different lengths"),
+        (session_pb2.SessionRequest(items=[Item(id=1)] * (WINDOW_NAMES + 1)), "4097 calls"),
     ),
 )
 async def test_an_invalid_message_ends_the_stream(
-    caller: Caller, fake: FakeEngine, request_: pb.SessionRequest, words: str
+    caller: Caller, fake: FakeEngine, request_: session_pb2.SessionRequest, words: str
 ) -> None:
     caller.unread.append(request_.SerializeToString())
     caller.say()

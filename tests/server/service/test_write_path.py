@@ -119,7 +119,7 @@ async def test_a_policy_refuses_with_its_reason(node: Node, fake: FakeEngine) ->
     govern(fake, USERNAME)
     reserved = await node.register(wish("user:Rooter"), WAIT)
     assert (reserved.registered, reserved.refusal) == (False, records_pb2.RESERVED_WORD)
-    assert reserved.in_way == "root*"
+    assert reserved.conflicts_with == "root*"
     assert "must not begin with 'root'" in reserved.message
     invalid = await node.register(wish("user:two words"), WAIT)
     assert (invalid.refusal, invalid.policy_reason) == (
@@ -133,7 +133,7 @@ async def test_a_policy_refuses_with_its_reason(node: Node, fake: FakeEngine) ->
     rename = pb.RenameRequest(from_name="user:paypal", to_name="user:admin", owner="ann")
     renamed = await node.rename(rename, WAIT)
     assert (renamed.renamed, renamed.refusal) == (False, records_pb2.RESERVED_WORD)
-    assert renamed.in_way == "admin"
+    assert renamed.conflicts_with == "admin"
 
 
 async def test_a_name_that_the_policy_cannot_spell_is_not_found(

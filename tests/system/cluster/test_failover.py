@@ -7,12 +7,16 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from random import Random
 
+import grpc
 import pytest
 
 from namestore import NameStore
 from namestore.localcluster import LocalCluster
+from namestore.v1.registry_pb2 import RegisterSlugRequest
+from namestore.v1.registry_pb2_grpc import NameRegistryStub
 from tests.support.callers import Caller, Load, in_thread
 from tests.support.cluster import SERVE_SECONDS, endpoints_of, finish, role_ids
+from tests.support.eventually import eventually
 from tests.support.history import History, Said
 
 pytestmark = pytest.mark.cluster
@@ -76,6 +80,25 @@ def test_a_restart_keeps_every_answer(cluster: LocalCluster, history: History) -
     with NameStore(cluster.endpoint("n3")) as store:
         assert len(list(store.list("user:missed-", stale=True))) == 50
     finish(cluster, history)
+
+
+def test_a_retry_for_a_slug_at_another_node_gets_the_first_slug(cluster: LocalCluster) -> None:
+    """The caller never reads the first answer. By the time of its retry, `hello` is free again."""
+    leader, followers = role_ids(cluster)
+    request = RegisterSlugRequest(prefix="post:", title="Hello", request_id=b"draft-1")
+    with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as store:
+        assert store.register("post:hello")
+        with grpc.insecure_channel(cluster.endpoint(leader)) as channel:
+            lost = NameRegistryStub(channel).RegisterSlug.future(request)
+            eventually(lambda: "post:hello-2" in store, "the post has its slug", SERVE_SECONDS)
+            lost.cancel()
+        cluster.kill(leader)
+        cluster.wait_for_leader(other_than=leader)
+        store.release("post:hello")
+        with grpc.insecure_channel(cluster.endpoint(followers[0])) as channel:
+            answer = NameRegistryStub(channel).RegisterSlug(request, timeout=SERVE_SECONDS)
+        assert (answer.registered, answer.record.name) == (True, "post:hello-2")
+        assert [each.name for each in store.list("post:")] == ["post:hello-2"]
 
 
 def test_calls_held_by_a_paused_leader_do_not_grant_again(

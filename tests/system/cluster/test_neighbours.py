@@ -152,7 +152,7 @@ def test_a_sweep_without_the_right_override_applies_the_options_of_a_claim(
     eu.claims.settle("eu", committed=["by-staff"])
     (old,), (new,) = (eu.history(each).holdings for each in (name, "user:support"))
     assert (old.skipped_hold_back, old.end_caller) == (True, "staff-token")
-    assert (new.override, new.by) == (True, "staff-token")
+    assert (new.override, new.caller) == (True, "staff-token")
     write_row(eu, "eu", name, names=[f"{name}x"], old_name="user:support", redirect=False)
 
 

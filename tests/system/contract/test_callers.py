@@ -196,14 +196,14 @@ def test_each_change_records_its_caller(node: ServedNode, authority: Authority) 
         admin.put_namespace("deeds", Policy(profile="exact"))
         with admin.watch(from_revision=first.revision) as feed:
             events = [next(feed) for _ in range(10)]
-        assert [(event.kind, event.by) for event in events] == [
+        assert [(event.kind, event.caller) for event in events] == [
             *[("REGISTERED", "page")] * 3,
             *((kind, "admin") for kind in ("CONFIRMED", "UPDATED", "HANDED_OVER", "RENAMED_AWAY")),
             *((kind, "admin") for kind in ("RENAMED", "RELEASED", "POLICY_ACTIVE")),
         ]
         names = ("user:deed", "user:deed2", "user:deed3", "user:done")
         pasts = [admin.history(name).holdings for name in names]
-        assert [[(each.by, each.end_caller) for each in past] for past in pasts] == [
+        assert [[(each.caller, each.end_caller) for each in past] for past in pasts] == [
             [("page", "admin"), ("admin", "admin")],
             [("page", "admin")],
             [("page", None)],

@@ -42,7 +42,7 @@ def test_every_text_gets_an_answer(store: ObservedStore) -> None:
         assert bool(result) is result.available is (result.message is None)
         assert "the-holder" not in repr(result)
     assert results[0].canonical == "user:alice"
-    assert store.names.check("user:paypa1").in_way == "user:paypal"
+    assert store.names.check("user:paypa1").conflicts_with == "user:paypal"
     assert list(store.records) == ["user:paypal"]
 
 

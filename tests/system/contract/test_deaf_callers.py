@@ -23,10 +23,10 @@ from namestore.server.access import limits
 from namestore.server.core.commands import names_asked
 from namestore.server.grpc import server as grpc_server
 from namestore.server.grpc import servicers
-from namestore.v1 import cluster_pb2, cluster_pb2_grpc
+from namestore.v1 import cluster_pb2, cluster_pb2_grpc, session_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.http2 import RawCaller
-from tests.support.running_node import REGISTRY, RunningNode, start, until
+from tests.support.running_node import REGISTRY, SESSION, RunningNode, start, until
 from tests.support.stubs import error_from_rpc
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
@@ -56,8 +56,8 @@ async def test_a_blocked_health_watcher_delays_no_other(tmp_path: Path) -> None:
         ("Watch", pb.WatchRequest(from_revision=1), False),
         (
             "Session",
-            pb.SessionRequest(
-                lookups=pb.SessionRequest.Lookups(
+            session_pb2.SessionRequest(
+                lookups=session_pb2.SessionRequest.Lookups(
                     ids=range(100), names=["user:a"] * 100, consistency=pb.STALE
                 )
             ),
@@ -88,18 +88,18 @@ async def test_sessions_are_bounded(running: RunningNode, monkeypatch: pytest.Mo
 
     async with RawCaller(running.address) as caller:
         for _ in range(2):
-            await caller.call(f"{REGISTRY}/Session", pb.SessionRequest(), more=True)
+            await caller.call(SESSION, session_pb2.SessionRequest(), more=True)
         await asyncio.sleep(0.2)
         with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await running.registry.Session().read()
+            await running.sessions.Session().read()
         assert isinstance(error_from_rpc(refused.value), errors.Overloaded)
         await caller.leave()
         await asyncio.sleep(0.2)
-        session = running.registry.Session()
-        lookups = pb.SessionRequest.Lookups(ids=[1], names=["user:a"])
-        await session.write(pb.SessionRequest(lookups=lookups))
+        session = running.sessions.Session()
+        lookups = session_pb2.SessionRequest.Lookups(ids=[1], names=["user:a"])
+        await session.write(session_pb2.SessionRequest(lookups=lookups))
         answer = await session.read()
-        assert isinstance(answer, pb.SessionResponse)
+        assert isinstance(answer, session_pb2.SessionResponse)
         assert list(answer.holders[0].create_revisions) == [0]
         session.cancel()
 
@@ -181,7 +181,7 @@ async def test_unfinished_requests_are_bounded(
         await until(lambda: says(running, "did not arrive within 0.2 s"))
 
 
-_LOOKUP = pb.SessionRequest.Lookups(ids=[1], names=["user:a"], consistency=pb.STALE)
+_LOOKUP = session_pb2.SessionRequest.Lookups(ids=[1], names=["user:a"], consistency=pb.STALE)
 
 
 @pytest.fixture
@@ -196,8 +196,8 @@ def quick_collections() -> Iterator[None]:
 @pytest.mark.parametrize(
     ("path", "request_", "more"),
     (
-        (f"{REGISTRY}/Session", pb.SessionRequest(), True),
-        (f"{REGISTRY}/Session", pb.SessionRequest(lookups=_LOOKUP), True),
+        (SESSION, session_pb2.SessionRequest(), True),
+        (SESSION, session_pb2.SessionRequest(lookups=_LOOKUP), True),
         (f"{REGISTRY}/RegisterMany", None, True),
         (f"{REGISTRY}/LookupMany", pb.LookupManyRequest(names=["user:a"] * 1000), False),
         (f"{REGISTRY}/Watch", pb.WatchRequest(from_revision=1), False),
@@ -213,16 +213,16 @@ async def test_slow_callers_are_disconnected_when_memory_is_short(
     it = await start(tmp_path, memory_bytes_max=1)
     for name in ("user:a", "user:b"):
         await it.registry.Register(pb.RegisterRequest(name=name, payload=b"p" * 1024))
-    busy = it.registry.Session()
+    busy = it.sessions.Session()
     async with RawCaller(it.address) as slow:
         for _ in range(3):
             await slow.call(path, *filter(None, [request_]), more=more)
         closed = asyncio.create_task(slow.closed())
         async with asyncio.timeout(20):
             while not closed.done():
-                await busy.write(pb.SessionRequest(lookups=_LOOKUP))
+                await busy.write(session_pb2.SessionRequest(lookups=_LOOKUP))
                 answer = await busy.read()
-                assert isinstance(answer, pb.SessionResponse)
+                assert isinstance(answer, session_pb2.SessionResponse)
                 await asyncio.sleep(0.05)
     await until(lambda: says(it, "memory limit"))
     await it.ended()
@@ -282,11 +282,11 @@ async def test_a_session_whose_caller_does_not_read_is_ended(
     """When the caller reads again, it gets the answers that were sent, and then the error."""
     monkeypatch.setattr(servicers, "STALLED_S_MAX", 0.3)
     monkeypatch.setattr(servicers, "READ_BYTES_PER_S_MIN", inf)
-    lookups = pb.SessionRequest.Lookups(ids=range(1000), names=["user:a"] * 1000)
+    lookups = session_pb2.SessionRequest.Lookups(ids=range(1000), names=["user:a"] * 1000)
     await running.registry.Register(pb.RegisterRequest(name="user:a", payload=b"p" * 1024))
-    session = running.registry.Session()
+    session = running.sessions.Session()
     for _ in range(12):
-        await session.write(pb.SessionRequest(lookups=lookups))
+        await session.write(session_pb2.SessionRequest(lookups=lookups))
     await asyncio.sleep(1.0)
     with pytest.raises(grpc.aio.AioRpcError) as ended:
         assert [answer async for answer in session]

@@ -24,7 +24,7 @@ from namestore.client.local import LocalNetwork
 from namestore.server.core.errors import DiskDamaged, DiskFailed
 from namestore.server.storage.wal import Wal
 from namestore.v1.cluster_pb2 import StatusRequest, StatusResponse
-from namestore.v1.registry_pb2 import SessionRequest
+from namestore.v1.session_pb2 import SessionRequest
 from tests.support.eventually import eventually
 from tests.support.programs import run_python
 

@@ -30,11 +30,12 @@ from namestore.v1 import (
     cluster_pb2,
     cluster_pb2_grpc,
     records_pb2,
+    session_pb2,
 )
 from namestore.v1 import (
     registry_pb2 as pb,
 )
-from tests.support.running_node import REGISTRY, RunningNode, start, start_as, until
+from tests.support.running_node import REGISTRY, SESSION, RunningNode, start, start_as, until
 from tests.support.stubs import error_from_rpc
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
@@ -94,13 +95,13 @@ async def test_an_undecodable_request_is_an_invalid_argument(
 
 async def test_an_undecodable_message_after_valid_items_gets_an_error(running: RunningNode) -> None:
     """The long answer to the valid items is still being sent at that moment."""
-    item = pb.SessionRequest.Item(id=1, release=pb.ReleaseRequest(name="n" * 50))
+    item = session_pb2.SessionRequest.Item(id=1, release=pb.ReleaseRequest(name="n" * 50))
 
     async def say() -> AsyncIterator[bytes]:
-        yield pb.SessionRequest(items=[item] * 4096).SerializeToString()
+        yield session_pb2.SessionRequest(items=[item] * 4096).SerializeToString()
         yield b"\xff"
 
-    call = running.channel.stream_stream(f"/{REGISTRY}/Session")(say())
+    call = running.channel.stream_stream(f"/{SESSION}")(say())
     await asyncio.sleep(0.3)
     async with asyncio.timeout(5):
         with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -179,7 +180,7 @@ async def test_reflection_lists_every_service(running: RunningNode) -> None:
     ask = reflection_pb2.ServerReflectionRequest(list_services="")
     async for answer in stub.ServerReflectionInfo(iter([ask])):
         names = {service.name for service in answer.list_services_response.service}
-    ours = ("NameRegistry", "Claims", "Databases", "Namespaces", "Cluster")
+    ours = ("NameRegistry", "Claims", "Databases", "Namespaces", "Cluster", "Sessions")
     assert {f"namestore.v1.{name}" for name in ours} <= names
     assert {"grpc.health.v1.Health", "grpc.reflection.v1alpha.ServerReflection"} <= names
 
@@ -330,8 +331,8 @@ async def test_the_listening_address_is_resolved_once(monkeypatch: pytest.Monkey
 async def test_sessions_end_with_the_node(tmp_path: Path) -> None:
     """An open, idle stream does not keep a node from stopping."""
     it = await start(tmp_path)
-    stream = it.registry.Session()
-    await stream.write(pb.SessionRequest())
+    stream = it.sessions.Session()
+    await stream.write(session_pb2.SessionRequest())
     it.node.stop()
     await asyncio.wait_for(it.task, 30)
     assert await stream.code() is not grpc.StatusCode.OK

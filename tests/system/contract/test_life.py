@@ -76,7 +76,7 @@ async def test_an_embedded_registry_frees_expired_reservations(tmp_path: Path) -
             while await names.contains("user:alice"):  # noqa: ASYNC110  # time ends it
                 await asyncio.sleep(0.02)
         history = await names.history("user:alice")
-        assert [holding.ended_by for holding in history.holdings] == [Ending.EXPIRED]
+        assert [holding.end_kind for holding in history.holdings] == [Ending.EXPIRED]
 
 
 async def test_refusals_of_a_policy_give_their_reasons(names: aio.NameStore) -> None:
@@ -90,7 +90,7 @@ async def test_refusals_of_a_policy_give_their_reasons(names: aio.NameStore) -> 
     assert alike.record is not None
     assert alike.record.name == "user:paypal"
     reserved = await names.register("user:administrator", "you")
-    assert (reserved.refusal, reserved.in_way) == (Refusal.RESERVED_WORD, "admin*")
+    assert (reserved.refusal, reserved.conflicts_with) == (Refusal.RESERVED_WORD, "admin*")
     short = await names.register("user:ab", "you")
     assert (short.refusal, short.policy_reason) == (Refusal.INVALID_BY_POLICY, "TOO_SHORT")
     assert await names.register("user:second", "me")
@@ -106,8 +106,8 @@ async def test_a_full_namespace_has_room_again_after_a_release(names: aio.NameSt
     assert await names.register("user:old", "me")
     assert await names.put_namespace("user", Policy(profile="exact", names_max=3))
     wanted = [NewName(f"user:{n}", owner=f"o{n}") for n in range(3)]
-    whole = await names.register_many(wanted, all_or_nothing=True)
-    assert [result.refusal for result in whole] == [None, None, Refusal.NAMESPACE_FULL]
+    whole = await names.register_all(wanted)
+    assert [result.refusal for result in whole.results] == [None, None, Refusal.NAMESPACE_FULL]
     each = await names.register_many(wanted)
     assert [result.refusal for result in each if not result] == [Refusal.NAMESPACE_FULL]
     assert (await names.register("user:old", "you")).refusal is Refusal.TAKEN
@@ -199,7 +199,7 @@ async def test_renames_leave_redirects_and_history(names: aio.NameStore) -> None
     assert not found
     assert found.redirect == renamed.record
     history = await names.history("user:alice")
-    assert [(holding.owner, holding.ended_by) for holding in history.holdings] == [
+    assert [(holding.owner, holding.end_kind) for holding in history.holdings] == [
         ("me", Ending.HANDED_OVER),
         ("you", Ending.RENAMED_AWAY),
     ]

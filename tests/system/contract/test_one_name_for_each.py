@@ -103,7 +103,7 @@ def test_a_name_held_in_one_namespace_is_refused_in_the_other(
 
 def test_two_names_of_one_request_exclude_each_other(logins: NameStore) -> None:
     both = [NewName("login:cy@example.org"), NewName("email:cy@example.org")]
-    first, second = logins.register_many(both, all_or_nothing=True)
+    first, second = logins.register_all(both).results
     assert (first.registered, second.refusal) == (False, Refusal.EXCLUDED)
     assert logins.register(both[1].name).registered
 

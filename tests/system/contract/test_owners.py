@@ -159,13 +159,13 @@ def test_an_erased_name_stays_held_back_for_no_owner_and_is_not_shown(names: Nam
     names.put_namespace("user", PRESETS["username"])
     names.register_many(["user:alice", "user:alina"], OWNER)
     names.release("user:alina", OWNER)
-    assert names.register("user:a1ina", "bob", request_id=b"1").in_way == "user:alina"
+    assert names.register("user:a1ina", "bob", request_id=b"1").conflicts_with == "user:alina"
     names.erase(OWNER)
     for owner in ("bob", "", OWNER):
         for name in ("user:alice", "user:a1ice", "user:a1ina"):
             result = names.register(name, owner)
-            assert (result.refusal, result.in_way) == (Refusal.HELD_BACK, None)
-    assert names.register("user:a1ina", "bob", request_id=b"1").in_way is None
+            assert (result.refusal, result.conflicts_with) == (Refusal.HELD_BACK, None)
+    assert names.register("user:a1ina", "bob", request_id=b"1").conflicts_with is None
     assert names.register("user:alice", "bob", override=True)
 
 

@@ -211,7 +211,10 @@ class Driver:
         together = self._chance(0.5)
         space = "" if together else self._space()
         asked = [(self._name(space), self._owner()) for _ in range(3)]
-        results = self._call("register_many", asked, all_or_nothing=together)
+        if together:
+            results = self._call("register_all", asked).results
+        else:
+            results = self._call("register_many", asked)
         assert not together or len(set(map(bool, results))) == 1
         for result in filter(None, results):
             self._granted(result.record)

@@ -103,7 +103,7 @@ class Answer(NamedTuple):
     revision: int
     holding: Holding | None = None
     until_ms: int = 0
-    in_way: str = ""
+    conflicts_with: str = ""
     held_for: str = ""
 
 
@@ -530,7 +530,7 @@ class RegistryModel:
         for place in places:
             if place in taken:
                 other = taken[place]
-                return Answer(_exclusion(name, other), self.revision, in_way=other)
+                return Answer(_exclusion(name, other), self.revision, conflicts_with=other)
         taken.update(dict.fromkeys(places, name))
         if wanted.override:
             return None
@@ -710,10 +710,10 @@ class RegistryModel:
     def _without_undone(self, answer: Answer) -> Answer:
         if answer.verdict == "CLAIMED":
             return self._say("NOT_TRIED")
-        in_way = answer.holding
-        if in_way is None or self.standing(in_way.name):
-            return answer._replace(holding=in_way and self.held[in_way.name])
-        return answer._replace(holding=None, in_way=in_way.name, held_for=in_way.owner)
+        other = answer.holding
+        if other is None or self.standing(other.name):
+            return answer._replace(holding=other and self.held[other.name])
+        return answer._replace(holding=None, conflicts_with=other.name, held_for=other.owner)
 
     def _claim(self, command: Claim) -> Answer:
         allowed = [each for each in command.candidates if each.is_allowed]
@@ -895,7 +895,7 @@ class RegistryModel:
         old = [self.claims.get(each, ("",))[-1] if kept else "" for each, kept in command.items]
         answers = [self._settle(command.database, *item) for item in command.items]
         return [
-            each._replace(in_way=name)
+            each._replace(conflicts_with=name)
             if each.verdict == "SETTLED" and name in self.pending
             else each
             for each, name in zip(answers, old, strict=True)
@@ -1052,7 +1052,10 @@ class RegistryModel:
                 if twin is not None:
                     self._abandon(namespace)
                     return twin._replace(
-                        verdict="POLICY_ABANDONED", revision=self.revision, in_way=name, held_for=""
+                        verdict="POLICY_ABANDONED",
+                        revision=self.revision,
+                        conflicts_with=name,
+                        held_for="",
                     )
                 self._keep_look_alike(holding, new)
                 if claims := self.pending.get(name):
@@ -1172,7 +1175,9 @@ class RegistryModel:
     def _erase_memory(self, command: Erase, request_id: bytes) -> None:
         what, answer, time_ms = self.memory[request_id]
         whose = answer.holding
-        name, owner = (whose.name, whose.owner) if whose else (answer.in_way, answer.held_for)
+        name, owner = (
+            (whose.name, whose.owner) if whose else (answer.conflicts_with, answer.held_for)
+        )
         if _is_erased(command, name, owner):
             is_own = whose and answer.verdict not in _REFUSALS
             bare = Answer(answer.verdict, answer.revision, until_ms=answer.until_ms)
@@ -1534,7 +1539,7 @@ def as_answers(decision: Decision) -> list[Answer]:
             outcome.revision,
             as_holding(outcome.record),
             outcome.until_ms,
-            outcome.in_way,
+            outcome.conflicts_with,
             outcome.held_for,
         )
         for outcome in decision

@@ -16,7 +16,7 @@ from random import Random
 from typing import Any
 
 from namestore.client.async_client import NameStore, member_ids, part_request_id
-from namestore.client.values import Granted, LookupResult, NameRecord, NotGranted
+from namestore.client.values import Granted, LookupResult, NameRecord, NotGranted, RegisterResult
 from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
 from tests.support.history import Ask, Operation, Said
 from tests.system.simulation.lines import Lines, SimNetwork
@@ -359,12 +359,14 @@ class OfficialCaller(Caller):
             ]
         )
         together = self._rng.random() < 0.5
-        self._client.run(
-            lambda: self._names.register_many(
-                names, owner, all_or_nothing=together, request_id=identity
-            ),
-            lambda results: self._heard_many(places, results),
-        )
+
+        async def register() -> list[RegisterResult]:
+            if together:
+                batch = await self._names.register_all(names, owner, request_id=identity)
+                return list(batch.results)
+            return await self._names.register_many(names, owner, request_id=identity)
+
+        self._client.run(register, lambda results: self._heard_many(places, results))
 
     def _look_up(self) -> None:
         name = self._name()

@@ -22,7 +22,7 @@ from namestore.client.connection import (
 )
 from namestore.errors import NamestoreError
 from namestore.server.rpc.requests import single_calls
-from namestore.v1 import registry_pb2 as pb
+from namestore.v1 import session_pb2
 from namestore.v1.cluster_pb2 import OpenClusterRequest
 from tests.support.history import Operation, Said
 from tests.system.simulation.names_model import Asked
@@ -369,7 +369,7 @@ class SimCall:
         if not lines.faults.late_chance:
             return
         node_id = self._connection.host.node_id
-        if isinstance(message, pb.SessionRequest):
+        if isinstance(message, session_pb2.SessionRequest):
             for call in single_calls(message):
                 method = methods.METHODS[type(call.request)]
                 if method.writes and world.chance(lines.faults.late_chance):

@@ -214,7 +214,9 @@ class Judge:
             expected = claims_pb2.SettleResponse(
                 settled=[item[0] for item, answer in pairs if answer.verdict == "SETTLED"],
                 revision=decided.answers[-1].revision,
-                pending=[answer.in_way for answer in decided.answers if answer.in_way],
+                pending=[
+                    answer.conflicts_with for answer in decided.answers if answer.conflicts_with
+                ],
             )
             is_denied = decided.answers[0].verdict == "OUT_OF_REACH"
             is_same = isinstance(heard, PermissionDenied) if is_denied else heard == expected
@@ -314,7 +316,9 @@ class Judge:
         # Refusals by policy are not remembered. Under a later policy, a retry may be granted.
         if decided is not None and decided.answers[0].revision <= result.revision:
             return "it was decided before a policy refused it"
-        if _refusal(result) in self._refusals_by_policy(name, result.revision, result.in_way):
+        if _refusal(result) in self._refusals_by_policy(
+            name, result.revision, result.conflicts_with
+        ):
             return ""
         return "no policy of that moment refuses it"
 
@@ -424,7 +428,7 @@ class Judge:
         if heard.name != name or heard.available == bool(heard.refusal):
             return f"{name} has a wrong name, or is both available and refused"
         held = self._ledger.with_prefix("", revision, time_ms)
-        word = name.partition(":")[2] if heard.available else heard.in_way
+        word = name.partition(":")[2] if heard.available else heard.conflicts_with
         causes = self._refusals_by_policy(asked, revision, word)
         if heard.available:
             left = self._ledger.stood(name, revision).left
@@ -434,7 +438,7 @@ class Judge:
             causes |= self._conflicts(name, owner, permanent, revision, is_sure=True)
             return f"{name} was refused then: {causes}" if causes else ""
         if heard.refusal == records_pb2.HELD_BACK:
-            stood = self._ledger.stood(heard.in_way or name, revision)
+            stood = self._ledger.stood(heard.conflicts_with or name, revision)
             was_left = stood.left is not None and stood.left.owner != owner
             was_left |= bool(self._ledger.erased_names)  # held back for no owner, and not shown
             if (was_left or stood.holding is not None) and milliseconds(heard.until) > time_ms:
@@ -688,7 +692,7 @@ def _view(result: Any) -> tuple[object, ...]:
         case _:
             raise TypeError(f"no answer to a write: {result!r}")
     until_ms = milliseconds(result.until) if result.HasField("until") else 0
-    return verdict, result.revision, record, until_ms, result.in_way
+    return verdict, result.revision, record, until_ms, result.conflicts_with
 
 
 def _view_of(answer: Answer, result: Any) -> tuple[object, ...]:
@@ -699,7 +703,7 @@ def _view_of(answer: Answer, result: Any) -> tuple[object, ...]:
         case pb.ConfirmResponse() | pb.UpdateResponse():
             return answer.verdict, answer.revision, record
         case _:
-            return answer.verdict, answer.revision, record, answer.until_ms, answer.in_way
+            return answer.verdict, answer.revision, record, answer.until_ms, answer.conflicts_with
 
 
 def _has(message: Any, field: str) -> bool:
@@ -720,18 +724,18 @@ def history_differs(
             s.owner,
             milliseconds(s.from_time),
             milliseconds(s.to_time),
-            *(s.by, s.end_caller, s.override, s.skipped_hold_back, s.end_revision),
+            *(s.caller, s.end_caller, s.override, s.skipped_hold_back, s.end_revision),
         )
         for s in ended
         if s.end_revision not in model.erased_ends
     ]
     present = [span for span in heard.holdings if not span.HasField("to_time")]
-    now = [(span.owner, milliseconds(span.from_time), span.by) for span in present]
+    now = [(span.owner, milliseconds(span.from_time), span.caller) for span in present]
     if now != ([] if holding is None else [(holding.owner, stood.since_ms, stood.by)]):
         return f"{holding} held it then"
     for span in ended:
         event = model.told[span.end_revision]
-        if event.kind != pb.Event.Kind.Name(span.ended_by) or event.name != stood.name:
+        if event.kind != pb.Event.Kind.Name(span.end_kind) or event.name != stood.name:
             return f"that end was {event}"
         if span.end_revision < heard.oldest_revision:
             return "it reaches farther back than it says"
@@ -977,7 +981,7 @@ class FollowJudge:
 
 def _as_told(event: NameEvent) -> tuple[Any, ...]:
     content = None if event.record is None else shown(record_message(event.record))
-    told = event.revision, event.kind, event.other_name or "", _ms(event.time), event.by or ""
+    told = event.revision, event.kind, event.other_name or "", _ms(event.time), event.caller or ""
     since = event.record.create_revision if event.record else event.create_revision or 0
     return (*told, event.override, since, content)
 

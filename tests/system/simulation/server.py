@@ -33,7 +33,7 @@ from namestore.server.engines.raft.node import NodeCalls
 from namestore.server.grpc.servicers import Servicers
 from namestore.server.service.background import Housekeeping
 from namestore.server.service.node import Node
-from namestore.v1 import registry_pb2 as pb
+from namestore.v1 import session_pb2
 from tests.system.simulation.plan import Plan
 from tests.system.simulation.watch import Violation
 from tests.system.simulation.wire import StatedError, uses_label
@@ -508,7 +508,7 @@ class Conversation(_Stream):
         return self._inbox.popleft()
 
     async def write(self, message: bytes) -> None:
-        response = pb.SessionResponse.FromString(message)
+        response = session_pb2.SessionResponse.FromString(message)
         if any(answer.error.message == _UNFORESEEN for answer in response.answers):
             self.unforeseen()
         self._out(message)

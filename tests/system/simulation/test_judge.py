@@ -50,7 +50,7 @@ def judge_exclusion(life: Life) -> None:
     ledger = ledger_of(life)
     request = pb.CheckRequest(names=["life:x"], owner="cem")
     answer = pb.CheckResponse(revision=life.registry.meta.revision)
-    answer.results.add(name="life:x", refusal=records_pb2.EXCLUDED, in_way="page:x")
+    answer.results.add(name="life:x", refusal=records_pb2.EXCLUDED, conflicts_with="page:x")
     asked = Asked("caller", METHODS[type(request)], request, called=1.0)
     asked.hear(answer, now=2.0)
     committed_at = dict.fromkeys(range(len(life.registry.log) + 1), 0.0)

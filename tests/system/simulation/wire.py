@@ -126,7 +126,7 @@ def register_response(result: RegisterResult) -> pb.RegisterResponse:
         registered=result.registered,
         refusal=records_pb2.Refusal.Value(result.refusal.name) if result.refusal else 0,
         revision=result.revision,
-        in_way=result.in_way or "",
+        conflicts_with=result.conflicts_with or "",
         message=result.message or "",
         policy_reason=result.policy_reason or "",
         policy_details=result.policy_details

@@ -38,10 +38,12 @@ from namestore import NameStore
 from namestore.certificates import AUTHORITY_FILE
 from namestore.errors import NamestoreError
 from namestore.v1 import registry_pb2 as pb
+from namestore.v1 import session_pb2
 from tests.support.certificates import Authority
 from tests.support.servers import closed_port
 
 _REGISTRY = "namestore.v1.NameRegistry"
+_SESSION = "namestore.v1.Sessions/Session"
 _HEALTH = "grpc.health.v1.Health"
 _REQUEST_BYTES = 2 * 1024 * 1024  # a legal size
 _ROUND_SECONDS = 5.0  # then a connection is replaced
@@ -169,10 +171,10 @@ async def _raw(target: Target, data: bytes) -> None:
 _UNFINISHED = b"\0" + struct.pack(">I", _REQUEST_BYTES + 1) + bytes(_REQUEST_BYTES)
 # Their records contain a megabyte in total.
 _NAMES = [f"user:before-{number}" for number in range(1000)]
-_LOOKUPS = pb.SessionRequest.Lookups(ids=range(1000), names=_NAMES)
+_LOOKUPS = session_pb2.SessionRequest.Lookups(ids=range(1000), names=_NAMES)
 _CALLS = {
     "unfinished requests": (f"{_REGISTRY}/RegisterMany", 100, _UNFINISHED),
-    "unfinished frames": (f"{_REGISTRY}/Session", 100, _UNFINISHED),
+    "unfinished frames": (_SESSION, 100, _UNFINISHED),
     "unfinished health checks": (f"{_HEALTH}/Check", 100, _UNFINISHED),
     "calls without a request": (f"{_REGISTRY}/Register", 10_000, b""),
     "watches never read": (
@@ -182,9 +184,9 @@ _CALLS = {
     ),
     "exports never read": (f"{_REGISTRY}/Export", 100, _framed(pb.ExportRequest())),
     "sessions never read": (
-        f"{_REGISTRY}/Session",
+        _SESSION,
         20,
-        _framed(pb.SessionRequest(lookups=_LOOKUPS)),
+        _framed(session_pb2.SessionRequest(lookups=_LOOKUPS)),
     ),
     "answers never read": (
         f"{_REGISTRY}/LookupMany",

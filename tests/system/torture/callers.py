@@ -125,7 +125,7 @@ class _Worker:
             recorded = history.call(self._name, Ask.REGISTER, name, owner, f"{owner}/{number}")
             calls.append((recorded, recorded.__enter__()))
         try:
-            results = store.register_many(names, owner, all_or_nothing=True, request_id=identity)
+            results = store.register_all(names, owner, request_id=identity).results
         except OutcomeUnknown:
             pass
         except Unavailable:

@@ -97,7 +97,7 @@ def live(store: NameStore, namespace: str) -> None:
         assert [next(feed).kind for _ in range(3)] == ["REGISTERED", "CONFIRMED", "UPDATED"]
     assert [record.name for record in store.list(f"{namespace}:")] == [second]
     assert len(store.history(second).holdings) == 1
-    assert all(store.register_many([first, f"{namespace}:eve"], owner, all_or_nothing=True))
+    assert store.register_all([first, f"{namespace}:eve"], owner)
     store.release(second, owner)
 
 

@@ -93,6 +93,6 @@ function cells(event) {
     record ? link(record.name) : event.kind === "ERASED" ? ["a name in ", text(namespace)] : h("a", { href: `#/policies/${namespace}` }, text(namespace)),
     [KINDS[event.kind] ?? event.kind, otherName && [event.kind === "RENAMED" ? " from " : " to ", link(otherName)], record?.pending && h("small", null, "pending"), event.override && h("small", null, "as an exception")],
     record?.owner ? ownerLink(record.owner) : "–",
-    text(event.by || "–"),
+    text(event.caller || "–"),
   ];
 }
