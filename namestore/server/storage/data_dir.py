@@ -33,6 +33,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from namestore._platform.disk import sync_directory
 from namestore._platform.unix import fcntl
 from namestore.api.addresses import is_address
 from namestore.errors import DirectoryInUse, StorageError
@@ -46,7 +47,7 @@ from namestore.server.storage.errors import (
     older_format,
     unusable,
 )
-from namestore.server.storage.files import read_back, sync_directory, write_atomically
+from namestore.server.storage.files import read_back, write_atomically
 from namestore.server.storage.interfaces import LogStore, StateStore
 from namestore.server.storage.rocksdb import StateLimits, noted_damage
 from namestore.server.storage.state_store import RocksState

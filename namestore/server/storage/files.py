@@ -15,7 +15,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
-from namestore._platform.unix import fcntl
+from namestore._platform import unix  # noqa: F401
+from namestore._platform.disk import FULL_SYNC, sync_descriptor, sync_directory
 
 # Only the owner may read the WAL: its content is enough to forge records.
 _MODE = 0o600
@@ -23,33 +24,8 @@ _MODE = 0o600
 _PREALLOCATED_BYTES = 256 * 1024
 # The errors of file systems that do not support fallocate.
 _NO_FALLOCATE = (errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS)
-# On macOS, fsync and O_DSYNC leave the data in the drive's cache; see its fsync(2).
-_FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
-# The errors of file systems that do not support it, such as network shares.
-_NO_FULL_SYNC = (errno.EINVAL, errno.ENOTSUP, errno.ENOTTY)
 _LOST = (errno.ENOENT, errno.EIO)
 _READ_BYTES = 1024 * 1024
-
-
-def sync_descriptor(descriptor: int) -> None:
-    """Makes an open file or directory durable. Every sync of the storage goes through here."""
-    if _FULL_SYNC is not None:
-        try:
-            fcntl.fcntl(descriptor, _FULL_SYNC)
-            return
-        except OSError as error:
-            if error.errno not in _NO_FULL_SYNC:
-                raise  # a second sync could succeed although the data is lost
-    os.fsync(descriptor)
-
-
-def sync_directory(directory: Path) -> None:
-    """Makes the names of the files in a directory durable."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        sync_descriptor(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def sync_file(path: Path) -> None:
@@ -231,7 +207,7 @@ class DirectoryFiles:
         written = os.pwrite(descriptor, data, offset)
         while written < len(data):  # the disk is almost full: the next write raises the error
             written += os.pwrite(descriptor, data[written:], offset + written)
-        if _FULL_SYNC is not None:
+        if FULL_SYNC is not None:
             sync_descriptor(descriptor)
 
     def cut(self, name: str, size: int) -> None:

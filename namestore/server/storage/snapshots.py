@@ -9,11 +9,11 @@ import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from namestore._platform.disk import sync_descriptor
 from namestore.errors import InvariantViolation
 from namestore.server.core.errors import DiskFailed
 from namestore.server.core.values import StateMeta, encode
 from namestore.server.storage.errors import failed, unusable
-from namestore.server.storage.files import sync_descriptor
 from namestore.server.storage.interfaces import CheckpointFile
 
 _READ_BYTES = 1 << 20

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import sys
 from importlib import import_module
 from pathlib import Path
 from uuid import UUID, uuid4
@@ -56,15 +55,27 @@ def test_sqlalchemy_refuses_a_look_alike(namestore: MemoryStore) -> None:
     engine.dispose()
 
 
-def test_the_client_says_why_it_cannot_connect() -> None:
+def test_the_client_says_that_it_cannot_connect() -> None:
+    """Windows tries a closed port for as long as the client waits, so the reason can vary."""
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        # Windows tries a closed port for two seconds.
-        timeout = 8 if sys.platform == "win32" else 1
-        with NameStore(f"127.0.0.1:{closed.getsockname()[1]}", timeout=timeout) as names:
-            with pytest.raises(errors.Unreachable) as raised:
+        with NameStore(f"127.0.0.1:{closed.getsockname()[1]}", timeout=1) as names:
+            with pytest.raises(errors.Unreachable):
                 names.lookup("user:alice")
-    assert sys.platform != "win32" or "refused" in raised.value.message
+
+
+def test_the_files_of_a_cluster_are_written_for_linux(tmp_path: Path) -> None:
+    prod = str(tmp_path / "prod")
+    for words in (
+        ("init", prod, "a", "b", "c", "--dns-name", "names.internal"),
+        ("init-node", prod, "n4", "d"),
+        ("renew", prod),
+    ):
+        result = CliRunner().invoke(cli, ["cluster", *words], catch_exceptions=False)
+        assert result.exit_code == 0, result.output
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    assert tmp_path / "prod/n4/environment" in files
+    assert [path for path in files if b"\r" in path.read_bytes()] == []
 
 
 def test_an_export_replaces_a_file(

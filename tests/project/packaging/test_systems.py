@@ -22,7 +22,21 @@ ROOT = Path(__file__).parents[3]
 ENVIRONMENT = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
 LIKE_WINDOWS = """
-import asyncio, os, signal, sys, time
+import asyncio, builtins, errno, fcntl, io, os, signal, sys, time
+
+def sync_only_if_writable(descriptor, sync=os.fsync):
+    if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+        raise OSError(errno.EBADF, "Bad file descriptor")
+    sync(descriptor)
+
+def open_with_crlf(file, mode="r", buffering=-1, encoding=None, errors=None, newline=None,
+                   *more, real_open=io.open, **named):
+    if newline is None and "b" not in mode and set(mode) & set("wxa"):
+        newline = "\\r\\n"
+    return real_open(file, mode, buffering, encoding, errors, newline, *more, **named)
+
+os.fsync = sync_only_if_writable
+io.open = builtins.open = open_with_crlf
 for name in ("fcntl", "grp", "pwd", "resource", "termios", "uvloop"):
     sys.modules[name] = None
 for name in ("SIGALRM", "SIGCONT", "SIGHUP", "SIGKILL", "SIGPIPE", "SIGSTOP", "SIGUSR1"):

@@ -584,7 +584,8 @@ def test_macos_also_empties_the_cache_of_the_drive(
     files = DirectoryFiles(tmp_path)
     files.create("one", b"abc")
     full, plain = Mock(side_effect=error and OSError(error, "failed")), Mock()
-    monkeypatch.setattr(files_module, "_FULL_SYNC", 51)
+    monkeypatch.setattr(files_module, "FULL_SYNC", 51)
+    monkeypatch.setattr("namestore._platform.disk.FULL_SYNC", 51)
     monkeypatch.setattr(fcntl, "fcntl", full)
     monkeypatch.setattr(os, "fsync", plain)
     with pytest.raises(OSError, match="failed") if error == errno.EIO else nullcontext():

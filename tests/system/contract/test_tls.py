@@ -144,6 +144,21 @@ def test_an_authority_is_created_once(authority: Authority, tmp_path: Path) -> N
         issue_certificate(tmp_path, "test", "n1")
 
 
+@pytest.mark.parametrize(
+    "name", ("authority.pem", "authority.crt", "authority.key", "AUTHORITY.crt", "ca.pem", "n1.key")
+)
+def test_a_certificate_replaces_neither_the_authority_nor_its_own_key(
+    tmp_path: Path, name: str
+) -> None:
+    make_authority(tmp_path)
+    (tmp_path / "authority.key").rename(tmp_path / "ca.key")
+    (tmp_path / "authority.key").symlink_to("ca.key")
+    before = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    with pytest.raises(ConfigError, match=name):
+        issue_certificate(tmp_path, "test", "n1", certificate_path=tmp_path / name)
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
+
+
 def test_an_authority_that_is_being_replaced_still_signs(tmp_path: Path) -> None:
     """It uses the certificate that matches its key."""
     authority = Authority(tmp_path / "ours")

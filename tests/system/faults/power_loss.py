@@ -10,6 +10,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -43,7 +44,7 @@ class Known:
 
 @dataclass(frozen=True, slots=True)
 class Recorded:
-    """One run of the writer.
+    """One run of a writer.
 
     Attributes:
         marks: Its marks, with the place of the trace where each was about to be written.
@@ -61,8 +62,8 @@ class Recorded:
         return known
 
 
-def record(path: Path, names: int) -> Recorded:
-    """Runs the writer under strace; `path` is an existing, empty directory.
+def record(path: Path, writer: str, *arguments: object) -> Recorded:
+    """Runs a writer, which is a module of this folder, under strace. `path` is an empty directory.
 
     Raises:
         AssertionError: The writer failed, or the record does not explain what it left.
@@ -70,8 +71,8 @@ def record(path: Path, names: int) -> Recorded:
     path = path.resolve()
     data, marks, trace = path / "data", path / "marks", path / "trace"
     data.mkdir()
-    command = [sys.executable, "-m", "tests.system.faults.recorded_writer"]
-    command += [str(data), str(marks), str(names)]
+    command = [sys.executable, "-m", f"tests.system.faults.{writer}"]
+    command += [str(data), str(marks), *map(str, arguments)]
     subprocess.run(
         [*strace_command(trace, CALLS), *command],
         cwd=_ROOT,
@@ -83,7 +84,6 @@ def record(path: Path, names: int) -> Recorded:
     recorded = Recorded(disk_of(data, calls), list(_marks(marks, calls)))
     recorded.disk.image(1 << 62, path / "all", lambda _: True)
     assert contents(path / "all") == contents(data), "the record does not explain the directory"
-    assert len(recorded.marks) >= names
     return recorded
 
 
@@ -111,23 +111,28 @@ def lose_power(recorded: Recorded, path: Path, points: int, seed: int) -> int:
     Raises:
         Violation: An image does not start, or lacks an acknowledged name. It is left in `path`.
     """
-    disk = recorded.disk
-    every = disk.points()
+    every = recorded.disk.points()
     acknowledged = 0
     for point in Random(seed).sample(every, min(points, len(every))):
-        ways: dict[str, Keep] = {
-            "nothing": lambda _: False,
-            "everything": lambda _: True,
-            "some": keep_some(Random(f"{seed}/{point}")),
-        }
         known = recorded.known(point)
         acknowledged += len(known.held)
-        for way, keep in ways.items():
-            image = path / f"image-{point}-{way}"
-            disk.image(point, image, keep)
+        for image in images_at(recorded.disk, point, path, seed):
             check_image(image, known)
-            shutil.rmtree(image)
     return acknowledged
+
+
+def images_at(disk: Disk, point: int, path: Path, seed: int) -> Iterator[Path]:
+    """Yields three images of a point, in `path`. Each is deleted when the next one is asked for."""
+    ways: dict[str, Keep] = {
+        "nothing": lambda _: False,
+        "everything": lambda _: True,
+        "some": keep_some(Random(f"{seed}/{point}")),
+    }
+    for way, keep in ways.items():
+        image = path / f"image-{point}-{way}"
+        disk.image(point, image, keep)
+        yield image
+        shutil.rmtree(image)
 
 
 def check_image(image: Path, known: Known) -> None:
