@@ -18,6 +18,8 @@ def test_program(): pytest.skip("helm is not installed")
 @pytest.mark.skipif(True, reason="needs npm")
 def test_marked(): pass
 
+def test_same_program(): pytest.skip("helm is not installed")
+
 def test_machine(): pytest.skip("this machine has no IPv6")
 
 @pytest.mark.xfail
@@ -28,7 +30,7 @@ def test_expected(): assert False
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("setting", "summary"),
-    (("", "4 skipped, 1 xfailed in"), ("1", "1 failed, 1 skipped, 1 xfailed, 2 errors in")),
+    (("", "5 skipped, 1 xfailed in"), ("1", "2 failed, 1 skipped, 1 xfailed, 2 errors in")),
 )
 def test_skips_fail_only_on_request(tmp_path: Path, setting: str, summary: str) -> None:
     (tmp_path / "pytest.ini").touch()
@@ -39,3 +41,7 @@ def test_skips_fail_only_on_request(tmp_path: Path, setting: str, summary: str) 
     root = Path(__file__).parents[2]
     ran = run_program(sys.executable, "-m", "pytest", *options, cwd=root, env=environment)
     assert summary in ran.stdout
+    if not setting:
+        assert [line for line in ran.stdout.splitlines() if "helm" in line] == [
+            "    2  helm is not installed"
+        ]
