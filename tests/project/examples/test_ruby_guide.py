@@ -52,7 +52,7 @@ def project(tmp_path: Path) -> Path:
 
 def test_a_sign_up_and_a_post_over_tls(project: Path, tmp_path: Path) -> None:
     with ClusterFolders(tmp_path) as machines:
-        machines.create(1)
+        machines.create(3)
         machines.start_all()
         assert machines.register("user:alice") == "[True]"
         for name in ("authority.pem", "application.token"):
