@@ -13,7 +13,7 @@ import pytest
 
 from namestore import NameStore, Refusal, testing
 from namestore.contrib.reconcile import _run, reconcile
-from namestore.errors import InvalidRequest, NameTaken
+from namestore.errors import InvalidRequest, ClaimNotGranted
 from namestore.policy import policy_from
 from tests.cli.conftest import Run, run_cli
 from tests.support.observed_store import ObservedStore, observed_store
@@ -327,7 +327,7 @@ def test_a_released_name_stays_closed_for_30_days_unless_a_row_has_it(
         set_clock(monkeypatch, BEFORE + timedelta(days=30, seconds=-1))
         refused = names.register_many([f"user:{twin}", "user:gone"], "5")
         assert [each.refusal for each in refused] == [Refusal.HELD_BACK] * 2
-        with pytest.raises(NameTaken):
+        with pytest.raises(ClaimNotGranted):
             names.claims.claim("d", "eu", "5", names=["user:o1"])
         report = reconcile(names, "user", lambda: [(twin, "7")], fix=True, databases=["us"])
         assert [each.name for each in report.differences if each.fixed] == [f"user:{twin}"]

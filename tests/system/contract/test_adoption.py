@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from namestore import PRESETS, NameStore, Refusal, Sharer
 from namestore.cli.main import cli
-from namestore.errors import InvalidName, NameTaken
+from namestore.errors import InvalidName, ClaimNotGranted
 from namestore.server.core import adoption
 from tests.support.served_node import registry, served_node
 
@@ -46,7 +46,7 @@ def write(names: NameStore, owner: str, old: str, new: str, database: str = "eu"
     claim_id = uuid4().hex
     try:
         names.claims.claim(claim_id, database, owner, names=[new] * bool(new), old_name=old or None)
-    except (NameTaken, InvalidName):
+    except (ClaimNotGranted, InvalidName):
         return False
     return bool(names.claims.settle(database, committed=[claim_id]))
 

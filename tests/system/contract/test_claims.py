@@ -16,7 +16,7 @@ from namestore.errors import (
     ClaimsRefused,
     InvalidName,
     InvalidRequest,
-    NameTaken,
+    ClaimNotGranted,
     NotOwner,
     RequestIdReused,
 )
@@ -127,7 +127,7 @@ def test_a_pending_rename_counts_once_against_the_limit(names: NameStore) -> Non
 @pytest.mark.parametrize("order", list(permutations("123")))
 def test_changes_of_one_row_can_be_settled_in_any_order(names: NameStore, order: str) -> None:
     names.claims.claim("1", "eu", "ann", names=["user:anna"], old_name="user:ann")
-    with pytest.raises(NameTaken):  # the first claim could still roll back
+    with pytest.raises(ClaimNotGranted):  # the first claim could still roll back
         names.claims.claim("0", "eu", "ann", names=["user:ann"], old_name="user:anna")
     names.claims.claim("2", "eu", "ann", names=["user:ann"], old_name="user:anna", follows=["1"])
     names.claims.claim("3", "eu", "ann", names=["user:Ann"], old_name="user:ann")
@@ -141,7 +141,7 @@ def test_giving_up_a_name_twice_does_not_take_it_from_its_next_row(names: NameSt
     names.claims.claim("1", "eu", "ann", old_name="post:a")
     names.claims.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
     names.claims.claim("3", "eu", "ann", old_name="post:a")
-    with pytest.raises(NameTaken):
+    with pytest.raises(ClaimNotGranted):
         names.claims.claim("4", "eu", "cem", names=["post:a"], follows=["1", "2", "3"])
     names.claims.settle("eu", committed=["1", "2", "3"])
     assert held(names)["post:a"] == "bob"
@@ -155,7 +155,7 @@ def test_a_name_that_was_just_given_up_passes_no_limit(names: NameStore, limit: 
     names.claims.claim("1", "eu", "ann", old_name="post:a")
     names.claims.claim("2", "eu", "ann", names=["post:a"], follows=["1"])
     names.claims.claim("3", "eu", "ann", names=["post:b"], old_name="post:a", follows=["1", "2"])
-    with pytest.raises(NameTaken) as refused:
+    with pytest.raises(ClaimNotGranted) as refused:
         names.claims.claim("4", "eu", "ann", names=["post:a"], follows=["1", "2", "3"])
     assert refused.value.result.refusal in (Refusal.OWNER_LIMIT, Refusal.NAMESPACE_FULL)
 
@@ -187,7 +187,7 @@ def test_another_owner_does_not_skip_a_hold_back_that_a_vacated_name_interrupted
     )
     names.register("post:a", "ann")
     names.claims.claim("1", "eu", "ann", old_name="post:a")
-    with pytest.raises(NameTaken):
+    with pytest.raises(ClaimNotGranted):
         names.claims.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
 
 
@@ -195,7 +195,7 @@ def test_a_claim_cannot_follow_one_of_another_database(names: NameStore) -> None
     """That one can still roll back, and its row then keeps the name."""
     names.register("post:a", owner="ann")
     names.claims.claim("1", "eu", "ann", old_name="post:a")
-    with pytest.raises(NameTaken):
+    with pytest.raises(ClaimNotGranted):
         names.claims.claim("2", "us", "bob", names=["post:a"], follows=["1"])
 
 
@@ -205,7 +205,7 @@ def test_another_owner_follows_a_deletion_unless_the_name_is_held_back(names: Na
     names.claims.claim("2", "eu", "bob", names=["post:a"], follows=["1"])
     assert names.put_namespace("post", Policy(profile="exact", look_alikes=True))
     names.claims.claim("3", "eu", "ann", old_name="user:ann")
-    with pytest.raises(NameTaken):
+    with pytest.raises(ClaimNotGranted):
         names.claims.claim("4", "eu", "bob", names=["user:ann"], follows=["3"])
     names.claims.settle("eu", committed=["2", "1", "3"])
     assert (held(names), record(names, "post:a").payload) == ({"post:a": "bob"}, b"")
@@ -222,7 +222,7 @@ def test_a_pending_name_gives_no_right_to_the_look_alikes_of_its_earlier_spellin
     names.claims.claim("0", "eu", "ann", names=["post:Il"], old_name="post:l1")
     names.claims.claim("1", "eu", "ann", names=["post:l1"], old_name="post:Il", follows=["0"])
     names.claims.claim("2", "eu", "bob", names=["post:iL"], follows=["1"])
-    with pytest.raises(NameTaken, match="CONFUSABLE"):
+    with pytest.raises(ClaimNotGranted, match="CONFUSABLE"):
         names.claims.claim(
             "3", "eu", "bob", names=[twin], old_name="post:iL", follows=["0", "1", "2"]
         )
@@ -234,7 +234,7 @@ def test_the_first_candidate_that_can_be_granted_is_taken(names: NameStore) -> N
     assert granted is not None
     assert (granted.name, granted.display_name) == ("user:bob", "user:Bob")
     for claim_id, wanted, refusal in (("c2", 1, "RESERVED_WORD"), ("c3", 3, "TAKEN")):
-        with pytest.raises(NameTaken) as refused:
+        with pytest.raises(ClaimNotGranted) as refused:
             names.claims.claim(claim_id, "eu", "cem", names=candidates[:wanted])
         assert refused.value.result.refusal is Refusal(refusal)
 
@@ -303,7 +303,7 @@ def test_a_row_takes_the_reservation_of_its_owner_only(names: NameStore) -> None
     reserved = names.register("user:anna", "ann", b"mail", ttl=600).record  # the last one allowed
     names.register("user:anonymous", ttl=600)
     for name, owner in (("user:anna", "bob"), ("user:anonymous", "")):
-        with pytest.raises(NameTaken):
+        with pytest.raises(ClaimNotGranted):
             names.claims.claim(f"c{owner}", "eu", owner, names=[name])
     names.claims.claim("c1", "eu", "ann", names=["user:Anna"])
     assert record(names, "user:anna").expire_time is None
@@ -426,7 +426,7 @@ def test_a_database_gets_no_second_copy_of_a_row(names: NameStore, is_settled: b
     if is_settled:
         names.claims.settle("us", committed=["copy"])
     for database, source in (("us", "eu"), ("eu", "us")):
-        with pytest.raises(NameTaken):
+        with pytest.raises(ClaimNotGranted):
             commit(names, database, source=source)
     commit(names, "us")
     commit(names, "us", source="eu")
@@ -445,7 +445,7 @@ def test_a_copy_cannot_keep_a_name_that_another_row_has_taken(names: NameStore) 
     names.register("post:a", "ann")
     names.claims.claim("c1", "eu", "ann", old_name="post:a")
     names.claims.claim("c2", "eu", "bob", names=["post:a"], follows=["c1"])
-    with pytest.raises(NameTaken):
+    with pytest.raises(ClaimNotGranted):
         names.claims.claim(
             "c3", "us", "ann", names=["post:a"], old_name="post:a", from_database="eu"
         )
@@ -468,7 +468,7 @@ def test_only_the_holder_of_a_name_passes_the_rules_for_new_names(names: NameSto
     """A claim cannot make a name old by giving it as its `old_name`, too."""
     names.put_namespace("nick", policy_from({"preset": "username"}))
     for number, name in enumerate(("nick:admin", "nick:12345", "nick:a", "nick:<script>")):
-        with pytest.raises((NameTaken, InvalidName)):
+        with pytest.raises((ClaimNotGranted, InvalidName)):
             names.claims.claim(str(number), "eu", "bob", names=[name], old_name=name)
     assert names.register("nick:admin", "bob", override=True)
     assert names.claims.claim("c1", "eu", "bob", names=["nick:Admin"], old_name="nick:admin")
@@ -486,7 +486,7 @@ def test_an_account_takes_the_name_of_one_that_its_transaction_deletes(
     skips, override = option == "skip_hold_back", option == "override"
     rename = partial(names.claims.claim, names=["user:ann"], old_name="user:bob", override=override)
     names.claims.claim("deletion", "eu", "ann", old_name="user:ann", skip_hold_back=skips)
-    with pytest.raises(NameTaken):  # the deletion may roll back
+    with pytest.raises(ClaimNotGranted):  # the deletion may roll back
         rename("too-early", "eu", "bob")
     rename("rename", "eu", "bob", follows=["deletion"])
     for claim_id in order:
@@ -524,7 +524,7 @@ def test_an_override_that_rolls_back_leaves_the_hold_back_to_its_owner(
 def test_a_rename_without_a_redirect_leaves_no_link_and_passes_no_limit(names: NameStore) -> None:
     names.register("user:second", "ann")
     names.claims.claim("1", "eu", "ann", names=["user:gone"], old_name="user:ann", redirect=False)
-    with pytest.raises(NameTaken):
+    with pytest.raises(ClaimNotGranted):
         names.claims.claim("2", "eu", "ann", names=["user:ann"], follows=["1"])
     names.claims.settle("eu", committed=["1"])
     assert names.resolve("user:ann").redirect is None

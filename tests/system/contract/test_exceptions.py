@@ -79,7 +79,7 @@ def test_each_of_two_look_alikes_still_excludes_a_third(names: NameStore, freed:
     names.register("user:Ian", "user:Ian")
     names.register("user:Lan", "user:Lan", override=True)
     assert names.rename(freed, "user:1an", freed).refusal is Refusal.CONFUSABLE
-    with pytest.raises(errors.NameTaken):
+    with pytest.raises(errors.ClaimNotGranted):
         names.claims.claim("c", "eu", freed, names=["user:1an"], old_name=freed)
     names.release(freed, freed)
     assert names.register("user:1an", freed).refusal is Refusal.CONFUSABLE

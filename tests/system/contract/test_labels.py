@@ -15,7 +15,7 @@ from namestore.admin import Comparison
 from namestore.api.identities import in_place_of_agents
 from namestore.contrib.reconcile._healing import heal
 from namestore.contrib.reconcile._source import RowSource, SourceRow
-from namestore.errors import InvalidRequest, NameTaken, WrongDatabase
+from namestore.errors import InvalidRequest, ClaimNotGranted, WrongDatabase
 from namestore.server.service import databases
 from tests.support.served_node import registry
 
@@ -35,7 +35,7 @@ def write(names: NameStore, at: Any, owner: str, old: str, new: str, **options: 
     claim_id, wanted = uuid4().hex, [new] * bool(new)
     try:
         names.claims.claim(claim_id, owner=owner, names=wanted, old_name=old, **at, **options)
-    except NameTaken:
+    except ClaimNotGranted:
         return False
     return bool(names.claims.settle(committed=[claim_id], **at))
 

@@ -17,7 +17,7 @@ from typing import TypeVar
 from uuid import uuid4
 
 from namestore import NameRecord, NameStore
-from namestore.errors import NameTaken, OutcomeUnknown, Unavailable
+from namestore.errors import ClaimNotGranted, OutcomeUnknown, Unavailable
 from tests.support.callers import in_thread, note_record
 from tests.support.history import Ask, History, Said
 from tests.support.linearizability import Violation
@@ -121,7 +121,7 @@ class _Caller:
         with self._history.call(self._client, Ask.REGISTER, new, owner, claim_id) as call:
             try:
                 record = _answered(claim)
-            except NameTaken as taken:
+            except ClaimNotGranted as taken:
                 holder = taken.record
                 call.answer(Said.TAKEN, taken.result.revision, holder.owner, holder.create_revision)
                 return False
