@@ -474,7 +474,7 @@ def test_the_command_line_takes_credentials_from_options_or_variables(
     assert given.exit_code == 0, given.output
     variables = {"NAMESTORE_CA": str(authority.certificate), "NAMESTORE_TOKEN": "page-token"}
     refused = run("list", **variables)
-    assert (refused.exit_code, json.loads(refused.stdout)["error"]) == (1, "PERMISSION_DENIED")
+    assert (refused.exit_code, json.loads(refused.stdout)["error"]) == (5, "PERMISSION_DENIED")
     assert run("lookup", "user:c", **variables).exit_code == 0
 
 

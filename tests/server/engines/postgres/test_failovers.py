@@ -99,6 +99,8 @@ def test_nodes_leave_an_old_primary_and_never_return(
             running.stop(30)
             status = "--endpoints", ",".join(node.endpoint for node in nodes), "status"
             eventually(lambda: "two leaders" in CliRunner().invoke(cli, status).stderr, "status")
+            as_json = CliRunner().invoke(cli, (*status, "--json"))
+            assert (as_json.exit_code, "two leaders" in as_json.stdout) == (2, True)
     with running_engine(both, **VOUCHED) as engine:
         standby.kill()
         warns(engine, "a server on timeline 2 has replaced it")
