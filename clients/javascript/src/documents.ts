@@ -55,6 +55,8 @@ export interface UniqueNamesOptions<Field extends string, Other extends string =
  * `WrongCollection`, `InconsistentStore`, `DocumentBusy`, `InvalidRequest` and `AccessDenied`.
  * Errors of the store's driver pass through unchanged. After those, read the document to learn
  * whether it has changed.
+ *
+ * Provisional: a minor release may change this class; see docs/public-api.md.
  */
 export class UniqueNames<Field extends string, Other extends string = never> {
   /** The fields with names, each with its `path`, `namespace`, `scope`, `title` and `isSlug`. */

@@ -1,6 +1,8 @@
 /**
  * The store for MongoDB. It needs the package `mongodb`, which has `collection.db` since 6.20.
  *
+ * Provisional: a minor release may change this module; see docs/public-api.md.
+ *
  * It has the operations from which stamps.ts builds the protocol; store.ts describes each one.
  *
  * - A `stamp` is the field with the claim ids of a document's last change. An update or a deletion

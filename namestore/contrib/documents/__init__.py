@@ -5,6 +5,8 @@ This is the protocol for documents in docs/claims.md. `namestore.contrib.mongodb
     users = UniqueNames(names, MongoStore(db.users), database="eu", fields={"username": "user"})
     alice = users.create({"username": "alice", "city": "Oslo"})
     users.set(alice["_id"], username="alina")
+
+Provisional: a minor release may change this module; see docs/public-api.md.
 """
 
 from __future__ import annotations
