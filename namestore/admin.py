@@ -1,7 +1,7 @@
 """The types of `names.cluster` and `names.databases`, for operators and integrations.
 
-An application that only registers and looks up names needs none of them. The types for databases are
-provisional: a minor release may change them; see docs/public-api.md.
+An application that only registers and looks up names needs none of them. The types for databases
+are provisional: a minor release may change them; see docs/public-api.md.
 """
 
 from namestore.client.databases import (

@@ -5,6 +5,8 @@ Claims keep the rows of an application's database and their names together, even
 dies. The integrations of namestore make these calls for you. Use them directly only to integrate
 another stack: docs/claims.md has the protocol.
 
+Provisional: a minor release may change this file; see docs/public-api.md.
+
 Names and errors are as in registry.proto. A stream of Sessions.Session can also carry Claim
 and Settle.
 """

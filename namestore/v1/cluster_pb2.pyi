@@ -536,11 +536,11 @@ class RemoveMemberRequest(_message.Message):
     """
     @_builtins.property
     def if_silent_for(self) -> _duration_pb2.Duration:
-        """The leader refuses with INVALID_REQUEST if the member has answered it within this time."""
+        """The leader refuses with INVALID_ARGUMENT if the member has answered it within this time."""
 
     @_builtins.property
     def if_members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
-        """The leader refuses with INVALID_REQUEST unless these are all members, with the same `voter` and
+        """The leader refuses with INVALID_ARGUMENT unless these are all members, with the same `voter` and
         `replica`. Empty: any members.
         """
 
@@ -675,7 +675,7 @@ class SetTimeRequest(_message.Message):
     @_builtins.property
     def caller_time(self) -> _timestamp_pb2.Timestamp:
         """The caller's clock. If it differs from the node's by more than a minute, one of them is wrong, and
-        the call fails with INVALID_REQUEST.
+        the call fails with INVALID_ARGUMENT.
         """
 
     def __init__(

@@ -5,6 +5,8 @@ The databases of applications, for integrations and operators: adopt the names o
 and record which database has each label. A label, such as "eu", is what the registry calls a
 database.
 
+Provisional: a minor release may change this file; see docs/public-api.md.
+
 Names and errors are as in registry.proto.
 """
 

@@ -13,7 +13,7 @@ import pytest
 
 from namestore import NameStore, Refusal, testing
 from namestore.contrib.reconcile import _run, reconcile
-from namestore.errors import InvalidRequest, ClaimNotGranted
+from namestore.errors import ClaimNotGranted, InvalidRequest
 from namestore.policy import policy_from
 from tests.cli.conftest import Run, run_cli
 from tests.support.observed_store import ObservedStore, observed_store

@@ -4,26 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from asgiref.sync import sync_to_async
+from django.conf import settings
 from django.db import IntegrityError, connections
 from django.db.models import F
 from django.db.models.functions import Now
 from django.db.transaction import atomic, set_rollback
 from django.forms import modelform_factory
-from django.test import RequestFactory
+from django.test import RequestFactory, override_settings
 from django.utils.module_loading import import_string
 
 from namestore import PRESETS, Refusal
+from namestore.client.channel import Channel
 from namestore.contrib._claims._options import current_options
 from namestore.contrib.django import bypass, get_by_name, name_options
 from namestore.contrib.django.fields import PartialUniqueConstraint
 from namestore.contrib.django.views import LiveCheckView
-from namestore.errors import ConfigError, InvalidRequest, NameRefused
+from namestore.errors import ConfigError, InvalidRequest, NameRefused, PermissionDenied
 from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.contrib.claims import django_site
@@ -268,3 +272,11 @@ def test_a_reset_frees_only_the_names_of_its_database(
     Person.objects.create(username="gone")
     command("namestore_reset", "--database", "other", "--noinput")
     assert held(names) == ["user:gone", "user:imported"]
+
+
+@pytest.mark.parametrize("name", ("policies", "reconcile", "reset", "sweep"))
+def test_a_command_without_access_exits_with_5(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    given = settings.NAMESTORE | {"POLICIES": {"user": "username"}}
+    with override_settings(NAMESTORE=given), monkeypatch.context() as patch:
+        patch.setattr(Channel, "call", Mock(side_effect=PermissionDenied("no right")))
+        assert re.search("exit 5: .*no right", command(f"namestore_{name}"))

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from namestore import PRESETS, NameStore, Refusal, Sharer
 from namestore.cli.main import cli
-from namestore.errors import InvalidName, ClaimNotGranted
+from namestore.errors import ClaimNotGranted, InvalidName
 from namestore.server.core import adoption
 from tests.support.served_node import registry, served_node
 

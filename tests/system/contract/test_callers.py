@@ -478,6 +478,33 @@ def test_the_command_line_takes_credentials_from_options_or_variables(
     assert run("lookup", "user:c", **variables).exit_code == 0
 
 
+@pytest.mark.parametrize(
+    "command",
+    (
+        "lookup user:free",
+        "check user:free",
+        "register user:one user:two",
+        "slug post: hello",
+        "history user:free",
+        "import -",
+        "export",
+        "namespace get user",
+        "databases list eu",
+        "status",
+        "members remove n9",
+        "cluster verify",
+    ),
+)
+def test_a_wrong_token_has_its_own_exit_code(
+    node: ServedNode, authority: Authority, command: str
+) -> None:
+    """Most of these commands exit with 1 if the answer is no, as for a free name."""
+    env = {"NAMESTORE_CA": str(authority.certificate), "NAMESTORE_TOKEN": "wrong"}
+    words = "--endpoints", node.endpoint, *command.split()
+    result = CliRunner().invoke(cli, words, env=env, input="user:a\n")
+    assert result.exit_code == 5, result.output
+
+
 @pytest.mark.full
 @pytest.mark.slow  # tokens are valid for whole seconds
 def test_calls_continue_when_a_token_expires(

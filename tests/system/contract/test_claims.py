@@ -13,10 +13,10 @@ import pytest
 from namestore import NameRecord, NameStore, Refusal, RequestedClaim, embedded
 from namestore.errors import (
     ChangeUnderWay,
+    ClaimNotGranted,
     ClaimsRefused,
     InvalidName,
     InvalidRequest,
-    ClaimNotGranted,
     NotOwner,
     RequestIdReused,
 )

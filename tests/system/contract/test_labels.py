@@ -15,7 +15,7 @@ from namestore.admin import Comparison
 from namestore.api.identities import in_place_of_agents
 from namestore.contrib.reconcile._healing import heal
 from namestore.contrib.reconcile._source import RowSource, SourceRow
-from namestore.errors import InvalidRequest, ClaimNotGranted, WrongDatabase
+from namestore.errors import ClaimNotGranted, InvalidRequest, WrongDatabase
 from namestore.server.service import databases
 from tests.support.served_node import registry
 
