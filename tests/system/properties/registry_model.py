@@ -7,6 +7,7 @@ were forgotten already, it is told, and checks that it was allowed.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import takewhile
 from typing import Any, NamedTuple
 
@@ -232,14 +233,20 @@ class RegistryModel:
         self.time_ms = max(self.time_ms, time_ms - self.set_back_ms)
         self.entries.append(self.revision)
 
+    def forget_removed_hold_backs(self, is_stored: Callable[[str], bool]) -> None:
+        """Forgets the ended hold-backs that the registry has removed. Call it before `end_entry`.
+
+        The registry removes only a few with each entry. If the time is set back, the others are in
+        force again. `is_stored` says whether it still has the hold-back of a name after this entry.
+        """
+        for name, left in self.left.items():
+            if 0 < left.until_ms <= self.time_ms and not is_stored(name):
+                self.left[name] = left._replace(until_ms=0)
+
     def end_entry(self) -> None:
         """Ends an entry. One that closed the registry skips revisions. Its time may be set."""
         self.revision, self.last_entry_ms = max(self.revision, self.resumed_at), self.time_ms
         if self.sets_time:
-            # A hold-back that has ended does not return if the time is set back.
-            for name, left in self.left.items():
-                if left.until_ms <= self.time_ms:
-                    self.left[name] = left._replace(until_ms=0)
             self.set_back_ms += max(0, self.time_ms - self.time_set_ms)
             self.time_ms, self.sets_time = self.time_set_ms, False
 

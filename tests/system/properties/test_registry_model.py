@@ -49,6 +49,7 @@ class RegistryMachine(RuleBasedStateMachine):
         self.model.oldest_revision = self.registry.meta.oldest_revision
         decisions = self.registry.apply(*commands)
         expected = [self.model.decide(command) for command in commands]
+        self.model.forget_removed_hold_backs(self.registry.stores_hold_back)
         self.model.end_entry()
         assert list(map(as_answers, decisions)) == expected
 

@@ -9,7 +9,7 @@ without unused hosts at the end.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -25,7 +25,7 @@ from tests.system.simulation.faults import Operators
 from tests.system.simulation.lines import Lines
 from tests.system.simulation.machine import Machine
 from tests.system.simulation.plan import Plan
-from tests.system.simulation.watch import Violation
+from tests.system.simulation.watch import Config, Violation
 
 # So short that ordinary partitions and restarts also look like deaths.
 _SETTINGS = MonitorSettings(
@@ -46,6 +46,20 @@ _TROUBLE_EVERY_S = 1.5
 Done = Callable[[Host | NamestoreError | None], None]
 
 
+def check_seats(founders: Iterable[str], config: Config, left_for_repair: set[str]) -> None:
+    """Raises `Violation` if a seat is gone or has two voters, or if monitors have emptied two.
+
+    A voter that has left for a repair has emptied its own seat. Say that n5 has, and n1 is dead.
+    Removing n1 is then right: it raises the failures that the cluster tolerates from none to one.
+    """
+    seats = {seat_of(node_id)[0] for node_id in founders}
+    filled = {seat_of(node_id)[0] for node_id in config.voters}
+    vacant = {seat_of(node_id)[0] for node_id in config.vacant}
+    emptied_by_monitors = set(config.vacant) - left_for_repair
+    if seats - filled - vacant or len(filled) < len(config.voters) or len(emptied_by_monitors) > 1:
+        raise Violation("each voter is replaced by one", f"the members are {config}")
+
+
 class Monitors:
     """The monitors of a run. Without any in the plan, this does nothing.
 
@@ -62,6 +76,7 @@ class Monitors:
         # The hosts that exist, and those among them that will never run again.
         self._existing = {host.node_id: host for host in hosts}
         self._lost: set[str] = set()
+        self._left_for_repair: set[str] = set()
         self._busy = 0.0
         self._is_calm = False
         self._checked = 1
@@ -110,6 +125,7 @@ class Monitors:
         for leader in (host for host in self.hosts if host.running and host.engine.is_leader):
             if node_id in leader.engine.membership.voters:
                 self.operators.counts["lost during a repair"] += 1
+                self._left_for_repair.add(node_id)
                 leader.server.replica.remove_member(
                     node_id, _TIMEOUT_S, lambda _: None, keep_seat=True
                 )
@@ -283,12 +299,8 @@ class Monitors:
     # -- checks -----------------------------------------------------------------------------
 
     def _check(self) -> None:
-        founding = {seat_of(node_id)[0] for node_id in self.book.committed[0].voters}
         for config in self.book.committed[self._checked :]:
-            voters = Counter(seat_of(node_id)[0] for node_id in config.voters)
-            kept = founding <= {seat_of(node_id)[0] for node_id in (*config.voters, *config.vacant)}
-            if not kept or len(voters) < len(config.voters) or len(founding - voters.keys()) > 1:
-                raise Violation("each voter is replaced by one", f"the members are {config}")
+            check_seats(self.book.committed[0].voters, config, self._left_for_repair)
         self._checked = len(self.book.committed)
         newest = self.book.newest
         if 2 * len(self._intact() & newest.voters.keys()) <= len(newest.voters):

@@ -189,7 +189,8 @@ class Ledger:
         self.erased_answers: dict[bytes, int] = {}
         self.erased_names: set[str] = set()
         self.oldest_at: dict[int, int] = {}
-        # The model does not remove old events. It asks a real registry which ones are left.
+        # The model removes neither old events nor ended hold-backs by itself. It asks a real
+        # registry which ones are left.
         self._registry = RegistryDriver()
         self._unapplied: list[bytes] = []
 
@@ -210,22 +211,29 @@ class Ledger:
                     self._erase(entry.index, command)
                 else:
                     self._decide(entry.index, command, is_repair=is_repair)
+        self._unapplied.append(entry.command[1:])
+        if model.sets_time:
+            model.forget_removed_hold_backs(self._current_registry().stores_hold_back)
         model.end_entry()
         if model.is_closed:
             self.closed_at.add(model.revision)
         if model.resumed_at:
             self.resumed.setdefault(model.resumed_at, entry.index)
-        self._unapplied.append(entry.command[1:])
         self._note(before)
         self.times.setdefault(model.revision, []).append(model.time_ms)
+
+    def _current_registry(self) -> RegistryDriver:
+        """Returns the real registry, after the entries whose commands the model has decided."""
+        for data in self._unapplied:
+            self._registry.apply_log_entry(data)
+        self._unapplied.clear()
+        return self._registry
 
     def _erase(self, index: int, command: Erase) -> None:
         """Takes a step of an erasure. The result of the request is that of its last step."""
         model = self.model
-        for data in self._unapplied:
-            self._registry.apply_log_entry(data)
-        self._unapplied.clear()
-        self.oldest_at[index] = model.oldest_revision = self._registry.meta.oldest_revision
+        model.oldest_revision = self._current_registry().meta.oldest_revision
+        self.oldest_at[index] = model.oldest_revision
         known = self.decided.get(command.request_id)
         if known is not None and known.answers[0].verdict != "ERASED":
             del self.decided[command.request_id]

@@ -14,6 +14,7 @@ from namestore.server.core.commands import (
     Judgement,
     Release,
     RequestedName,
+    SetTime,
     Settle,
     register,
 )
@@ -23,9 +24,10 @@ from namestore.server.storage.interfaces import LogEntry
 from namestore.v1 import records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.lives import Life
+from tests.system.simulation.monitors import check_seats
 from tests.system.simulation.names_judge import Judge
 from tests.system.simulation.names_model import Asked, Ledger, keys_of
-from tests.system.simulation.watch import Violation
+from tests.system.simulation.watch import Config, Violation
 
 IN_GROUP = Policy(profile="exact", exclusion_group="all")
 
@@ -119,3 +121,30 @@ def test_the_model_knows_that_the_quarantine_of_another_spelling_keeps_the_last_
     wanted = life.wanted("user:a")
     assert life.decide(register([wanted])).verdict.name == "HELD_BACK"
     assert ledger_of(life).decided[wanted.request_id].answers[0].verdict == "HELD_BACK"
+
+
+def test_after_the_time_is_set_back_only_the_hold_backs_that_are_still_stored_return() -> None:
+    """Twenty hold-backs end under a wrong clock. The registry removes only a few with an entry."""
+    life = Life(Policy(profile="exact", hold_back=HoldBack.fixed(3600)))
+    names = [f"user:n{number:02}" for number in range(20)]
+    for name in names:
+        life.take(name)
+        life.let_go(name)
+    right_ms = life.registry.clock_ms
+    life.pass_seconds(86400)
+    life.decide(SetTime(right_ms, 0))
+
+    for name, verdict in ((names[0], "GRANTED"), (names[-1], "HELD_BACK")):
+        wanted = life.wanted(name, "bob")
+        assert life.decide(register([wanted])).verdict.name == verdict
+        assert ledger_of(life).decided[wanted.request_id].answers[0].verdict == verdict
+
+
+def test_a_monitor_may_remove_a_dead_voter_while_another_one_is_away_for_a_repair() -> None:
+    """Four voters with a dead one tolerate no further failure. The three others tolerate one."""
+    founders = [f"n{number}" for number in range(1, 6)]
+    voters = dict.fromkeys(("n2", "n3", "n4"), "incarnation")
+    config = Config(9, 1, voters, frozenset({*voters, "n1-gen2"}), ("n5", "n1"))
+    check_seats(founders, config, left_for_repair={"n5"})
+    with pytest.raises(Violation, match="the members are"):  # monitors have removed both
+        check_seats(founders, config, left_for_repair=set())
