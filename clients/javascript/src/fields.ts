@@ -36,9 +36,11 @@ export interface Slug<Other extends string = string> extends Scoped<Other> {
  * is taken. Any other slug is the author's choice, and is tried once.
  *
  * @param options `populateFrom` is the field with the title. "Hello, World!" gives hello-world,
- *   then hello-world-2 to -9, then hello-world- with a short SHA. Accents and scripts other than
- *   Latin are dropped. Without a title, the slug is a SHA of 7 digits, or more if they are taken.
- *   `slugify` is your own function from the title to a slug, to which a number may be added.
+ *   then hello-world-2 to -9, then hello-world- with a short SHA. Accents are dropped. Without a
+ *   title, or if it has a letter that the package cannot spell in ASCII, such as a Cyrillic one,
+ *   the slug is a SHA of 7 digits, or more if they are taken. `slugify` is another function from
+ *   the title to a slug, such as `unicodeSlugify`. It gets at most 1,000 code points, and a number
+ *   may be added to its result.
  *   A generated slug has at most 50 characters. Under a shorter policy, it still fits, but a first
  *   post may get a number, and a repeated title a SHA alone. For `scope`, see `Scoped`.
  */

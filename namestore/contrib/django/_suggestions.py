@@ -7,6 +7,7 @@ from random import Random
 
 from django.db import models
 
+from namestore.client.slugs import whole_letters
 from namestore.client.suggestions import alternatives
 from namestore.client.values import CheckResult, Refusal
 from namestore.contrib.django.fields import UniqueNameField
@@ -45,7 +46,7 @@ def numbered(field: UniqueNameField, value: str) -> list[str]:
     # The length that the policy allows is unknown, but it allows that of the value.
     lengths = field.max_length or 2 * len(value) + 7, len(value)
     return [
-        value[: length - len(ending)].rstrip(separator) + ending
+        whole_letters(value, length - len(ending)).rstrip(separator) + ending
         for length in lengths
         for ending in endings
         if length > 2 * len(ending)

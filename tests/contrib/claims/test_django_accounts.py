@@ -32,7 +32,7 @@ from namestore.policy import policy_from
 from namestore.testing import MemoryStore
 from tests.contrib.claims import django_site
 from tests.contrib.claims.django_moves import move
-from tests.contrib.claims.django_site.models import Draft, Person
+from tests.contrib.claims.django_site.models import Article, Draft, Person
 from tests.contrib.claims.test_django import command, held
 
 PersonForm = modelform_factory(Person, fields=["username", "alias", "is_active"])
@@ -113,6 +113,18 @@ def test_a_slug_comes_from_the_function_of_its_field_and_is_no_route() -> None:
     assert slugs == ["fuer", "fuer-2", "new-2"]
     field = Draft._meta.get_field("slug")
     assert field.clone().slugify is field.slugify  # as in a migration
+
+
+def test_allow_unicode_keeps_the_script_in_a_slug_that_the_field_and_its_form_accept() -> None:
+    form = modelform_factory(Article, fields=["title", "slug"])
+    for title in ("東京の天気", "हिंदी में जानकारी", "แก้ไข คำ"):
+        article = Article.objects.create(title=title)
+        assert article.slug == title.replace(" ", "-")
+        assert form({"title": title, "slug": article.slug}, instance=article).errors == {}
+    for slug in ("हिंदी में", "\u0902"):
+        assert form({"title": "a", "slug": slug}).has_error("slug", "invalid")
+    assert Article._meta.get_field("slug").clone().allow_unicode
+    assert modelform_factory(Draft, fields=["slug"])({"slug": "में"}).has_error("slug", "invalid")
 
 
 @pytest.mark.parametrize("database_url", ("sqlite",), indirect=True)

@@ -101,6 +101,12 @@ class Draft(models.Model):
     )
 
 
+class Article(models.Model):
+    id = models.UUIDField(primary_key=True, default=uuid4)
+    title = models.TextField()
+    slug = UniqueSlugField(namespace="post", populate_from="title", allow_unicode=True)
+
+
 class Reply(models.Model):
     """On MySQL, Django clears such a scope before it deletes the row in a cascade."""
 
