@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Client } from "namestore";
+import { Client, unicodeSlugify } from "namestore";
 import { TestRegistry } from "namestore/testing";
 import { SlugSearch, wordsOf } from "../dist/slugs.js";
 import { putPolicies, unique } from "./support.mjs";
@@ -12,8 +12,9 @@ const { url } = JSON.parse(process.env.NODES);
 const node = new Client(url, { timeoutMs: 60_000 });
 
 /** Searches in JavaScript, with the answers of a real node. */
-async function searchHere(prefix, { slug = "", title = "", short = false }) {
-  let search = new SlugSearch({ prefix, slug, words: wordsOf(title), short }, "first");
+async function searchHere(prefix, { slug = "", title = "", short = false, allowUnicode }) {
+  const words = wordsOf(title, allowUnicode ? unicodeSlugify : undefined);
+  let search = new SlugSearch({ prefix, slug, words, short }, "first");
   for (;;) {
     const answers = await node.checkMany(search.names);
     const place = answers.findIndex((each) => each.available);
@@ -25,10 +26,28 @@ async function searchHere(prefix, { slug = "", title = "", short = false }) {
 /** Each SHA is random, so only its length is compared. */
 const masked = (slug) => slug.replace(/\b[0-9a-f]{4,40}$/, (sha) => `<${sha.length} digits>`);
 
+test("a title with a letter that the package cannot spell gives no words, not a fragment", () => {
+  for (const title of ["Новости за 2026 год", "Как установить Git", "Əli bəy", "Part ٣"]) {
+    assert.equal(wordsOf(title), "");
+  }
+  assert.equal(wordsOf("Hawaiʻi → Tromsø 🙂"), "hawaii-tromso");
+});
+
+test("only 1,000 code points of a title are normalized, or passed to a function", (context) => {
+  const given = wordsOf("𠀀".repeat(1001), (title) => title);
+  assert.equal(given, "𠀀".repeat(1000));
+  const { mock } = context.mock.method(String.prototype, "normalize");
+  const title = `a${"\u0301\u0316".repeat(2000)}`;
+  wordsOf(title);
+  unicodeSlugify(title);
+  assert.equal(Math.max(...mock.calls.map((call) => call.this.length)), 1000);
+});
+
 for (const { policy, start, options, slugs } of JSON.parse(process.env.POSTS)) {
   const expectSlugs = async (prefix, register) => {
     const found = [];
-    for (const _ of slugs) found.push((await register(prefix, options)).name.slice(prefix.length));
+    for (const _ of slugs)
+      found.push((await register(prefix, options)).displayName.slice(prefix.length));
     assert.deepEqual(found.map(masked), slugs.map(masked));
   };
   const title = JSON.stringify({ policy, start: start.slice(0, 20), options });

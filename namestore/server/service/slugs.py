@@ -15,9 +15,10 @@ from collections.abc import Sequence
 from random import SystemRandom
 from typing import Protocol
 
+from namestore.api.names import NAME_CHARS_MAX
 from namestore.api.refusals import deciding_place
 from namestore.api.request_ids import draw_request_id
-from namestore.client.slugs import SlugSearch, words_of
+from namestore.client.slugs import SlugSearch, unicode_slugify, words_of
 from namestore.client.suggestions import SUGGESTIONS, alternatives
 from namestore.client.values import register_result_from
 from namestore.errors import InvalidRequest, Overloaded
@@ -55,8 +56,12 @@ async def register_slug(
     typed_names([request.prefix], "prefix")  # raises for a wrong namespace
     # Without an id of its own, every call would derive the same SHAs from the empty one.
     seed = checked_request_id(request.request_id, "request_id") or draw_request_id()
-    words = words_of(request.title, request.slug)
-    search: SlugSearch | None = SlugSearch(request.prefix, request.slug, words, seed, request.short)
+    words = words_of(
+        request.title, request.slug, unicode_slugify if request.allow_unicode else None
+    )
+    # Each candidate repeats the prefix. A prefix that is cut here is still too long for any name.
+    prefix = request.prefix[: NAME_CHARS_MAX + 1]
+    search: SlugSearch | None = SlugSearch(prefix, request.slug, words, seed, request.short)
     deadline = asyncio.get_running_loop().time() + timeout
     while search:
         names = search.names()
@@ -124,10 +129,11 @@ async def suggest(node: Registry, request: pb.SuggestRequest, timeout: float) ->
     """Checks alternatives to a name, and returns the available ones. See `NameStore.suggest`."""
     _, is_malformed = typed_names([request.name], "name")
     count = request.count if request.HasField("count") else SUGGESTIONS
-    others = alternatives(request.name, count, SystemRandom())
+    # A malformed name gets no alternatives. It can have megabytes, which each would repeat.
+    others = alternatives("" if is_malformed else request.name, count, SystemRandom())
     check = pb.CheckRequest(
         # A malformed name is checked too, so that the caller needs the same rights for any text.
-        names=[request.name] if is_malformed else [request.name, *others],
+        names=[request.name, *others],
         owner=request.owner,
         consistency=request.consistency,
         min_revision=request.min_revision if request.HasField("min_revision") else None,

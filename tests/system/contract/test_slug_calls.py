@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tracemalloc
 from collections.abc import Iterator
 from itertools import permutations
 from typing import Any
@@ -16,6 +17,7 @@ from namestore.api.limits import REQUEST_ID_BYTES_MAX
 from namestore.v1 import records_pb2
 from namestore.v1 import registry_pb2 as pb
 from namestore.v1.registry_pb2_grpc import NameRegistryStub
+from tests.support.normalized import MARKS, only_short_texts_normalized
 from tests.support.served_node import ServedNode
 
 SHA = "2aae6c35c94fcfb415dbe95f408b9ce91ee846ed"
@@ -61,7 +63,8 @@ def test_python_http_and_grpc_repeat_each_other(
         return str(stub.RegisterSlug(request).record.name)
 
     posts = 0
-    for given in ({}, {"short": True}, {"slug": SHA}, {"title": "Hello"}):
+    in_its_script = {"title": "Новый год", "allow_unicode": True}
+    for given in ({}, {"short": True}, {"slug": SHA}, {"title": "Hello"}, in_its_script):
         for order in permutations((in_python, over_http, over_grpc)):
             posts += 1
             key = chr(ord("A") + posts) * (1 if posts % 2 else 62)
@@ -141,3 +144,23 @@ def test_suggestions_are_available(names: NameStore, stub: NameRegistryStub) -> 
     assert suggested("user:admin") == []
     with pytest.raises(grpc.RpcError, match="count is 0"):
         suggested("user:alice", count=0)
+
+
+def test_a_long_text_is_neither_normalized_nor_repeated_in_every_candidate(
+    stub: NameRegistryStub,
+) -> None:
+    text = MARKS + "a" * 1_000_000
+    stub.Suggest(pb.SuggestRequest(name="post:Zo\u00e9"))  # loads the tables
+    tracemalloc.start()
+    try:
+        with only_short_texts_normalized():
+            stub.RegisterSlug(
+                pb.RegisterSlugRequest(prefix="post:", title=text, allow_unicode=True)
+            )
+            assert stub.RegisterSlug(pb.RegisterSlugRequest(prefix="post:", slug=text)).refusal
+            assert stub.RegisterSlug(pb.RegisterSlugRequest(prefix=f"post:{text}")).refusal
+            assert not stub.Suggest(pb.SuggestRequest(name=f"post:{text}", count=100)).results
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 20 * len(text)
