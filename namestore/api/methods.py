@@ -61,7 +61,7 @@ class Method:
         patient: True if it can take longer than `request_timeout_ms`. The server allows the
             caller's whole deadline, and the client does not try another endpoint meanwhile.
         small_answer: True if its answer is always small, so that the server can send it without
-            watching whether the caller reads.
+            a time limit for the caller to read it.
         needs_cluster: True if an embedded registry refuses it.
         retry_advice: Part of the error message if the outcome is unknown.
     """

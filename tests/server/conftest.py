@@ -40,6 +40,9 @@ class Call:
     def peer(self) -> str:
         return "ipv4:10.0.0.1:1"
 
+    def add_done_callback(self, callback: Any) -> None:
+        callback(self)
+
     def time_remaining(self) -> None:
         return None
 

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import select
 import selectors
 import socket
+import time
 import weakref
+from collections.abc import Callable
 from contextlib import ExitStack
 from math import inf
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -17,6 +21,25 @@ from namestore.server.access import memory
 from namestore.server.access.memory import MemoryGuard, finished
 from namestore.server.service.wait import Wait
 from tests.support.eventually import until
+
+
+class _Call:
+    """A call on the connection of this caller. `end` ends it."""
+
+    def __init__(self, caller: socket.socket) -> None:
+        self._port = caller.getsockname()[1]
+
+    def peer(self) -> str:
+        return f"ipv4:127.0.0.1:{self._port}"
+
+    def add_done_callback(self, callback: Callable[[Any], object]) -> None:
+        self.end = callback
+
+
+def _is_readable(connection: socket.socket) -> bool:
+    poll = select.poll()
+    poll.register(connection, select.POLLIN)
+    return bool(poll.poll(0))
 
 
 async def _keep_waiting(guard: MemoryGuard, peer: str) -> None:
@@ -74,6 +97,62 @@ async def test_the_worst_connection_is_closed_first(monkeypatch: pytest.MonkeyPa
         order = [await asyncio.wait_for(closed.get(), 60) for _ in range(3)]
         running.cancel()
     assert order == [[200], [100], [2]]
+
+
+async def test_an_unused_connection_is_closed_before_an_idle_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """So callers without a token cannot make the node disconnect an application."""
+    monkeypatch.setattr(memory, "_URGENT_FACTOR", inf)
+    monkeypatch.setattr(memory, "_WAITED_S_MAX", 0.0)
+    monkeypatch.setattr(memory, "_SWEEP_EVERY_S", 0.0)
+    guard = MemoryGuard(1, lambda _: None)
+    with ExitStack() as stack:
+        grpc_listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        raft_listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+
+        accepted: dict[socket.socket, socket.socket] = {}
+
+        def connect(listener: socket.socket) -> socket.socket:
+            caller = stack.enter_context(socket.create_connection(listener.getsockname()))
+            accepted[caller] = stack.enter_context(listener.accept()[0])
+            return caller
+
+        def closed() -> set[socket.socket]:
+            return {each for each in accepted if _is_readable(each)}
+
+        unused, idle, session, busy = (connect(grpc_listener) for _ in range(4))
+        connect(raft_listener)
+        calls = {caller: _Call(caller) for caller in (idle, session, busy)}
+        for call in calls.values():
+            guard.note_authenticated(call)
+        calls[idle].end(None)
+        guard.watch_to_the_end(calls[session])
+        running = asyncio.create_task(guard.run(grpc_port=grpc_listener.getsockname()[1]))
+        await until(lambda: bool(closed()))
+        assert closed() == {unused}
+        accepted[unused].close()  # as gRPC does
+        await until(lambda: len(closed()) >= 3)
+        assert closed() == {unused, idle, session}
+        running.cancel()
+
+
+async def test_a_pause_of_the_node_is_not_blamed_on_a_busy_caller(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Its calls are just being read or answered whenever the node collects garbage."""
+    monkeypatch.setattr(memory, "_COLLECT_AFTER_S_MIN", 0.0)
+    reasons: list[str] = []
+    guard = MemoryGuard(0, reasons.append)
+    with patch.object(gc, "collect", side_effect=lambda: time.sleep(0.05)) as collect:
+        running = asyncio.create_task(guard.run())
+        while collect.call_count < 8:
+            with ExitStack() as calls:
+                for _ in range(50):
+                    calls.enter_context(guard.watches(Wait(), "ipv4:127.0.0.1:1"))
+                await asyncio.sleep(0)
+        running.cancel()
+    assert reasons == []
 
 
 async def test_an_operation_finishes_although_its_caller_is_cancelled() -> None:

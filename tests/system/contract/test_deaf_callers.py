@@ -19,7 +19,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 
 from namestore import errors
-from namestore.server.access import limits
+from namestore.server.access import limits, memory
 from namestore.server.core.commands import names_asked
 from namestore.server.grpc import server as grpc_server
 from namestore.server.grpc import servicers
@@ -199,17 +199,20 @@ def quick_collections() -> Iterator[None]:
         (SESSION, session_pb2.SessionRequest(), True),
         (SESSION, session_pb2.SessionRequest(lookups=_LOOKUP), True),
         (f"{REGISTRY}/RegisterMany", None, True),
+        (f"{REGISTRY}/Lookup", pb.LookupRequest(name="user:a"), False),
         (f"{REGISTRY}/LookupMany", pb.LookupManyRequest(names=["user:a"] * 1000), False),
         (f"{REGISTRY}/Watch", pb.WatchRequest(from_revision=1), False),
         ("grpc.health.v1.Health/Check", None, True),
+        ("grpc.health.v1.Health/Check", health_pb2.HealthCheckRequest(), False),
         ("grpc.health.v1.Health/Watch", health_pb2.HealthCheckRequest(), False),
         ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", None, True),
     ),
 )
 async def test_slow_callers_are_disconnected_when_memory_is_short(
-    path: str, request_: Message | None, more: bool, tmp_path: Path
+    path: str, request_: Message | None, more: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node closes only connections with incomplete requests or unread answers."""
+    """A caller that sends its requests and reads its answers goes on."""
+    monkeypatch.setattr(memory, "_SWEEP_EVERY_S", 1000.0)  # it would close the connection as idle
     it = await start(tmp_path, memory_bytes_max=1)
     for name in ("user:a", "user:b"):
         await it.registry.Register(pb.RegisterRequest(name=name, payload=b"p" * 1024))
@@ -225,6 +228,22 @@ async def test_slow_callers_are_disconnected_when_memory_is_short(
                 assert isinstance(answer, session_pb2.SessionResponse)
                 await asyncio.sleep(0.05)
     await until(lambda: says(it, "memory limit"))
+    await it.ended()
+
+
+@pytest.mark.usefixtures("quick_collections")
+async def test_idle_connections_are_closed_when_memory_is_short(tmp_path: Path) -> None:
+    """A feed without events is not idle. One idle connection had a call, and the other had none."""
+    it = await start(tmp_path, memory_bytes_max=1)
+    feed = it.registry.Watch(pb.WatchRequest(from_revision=1))
+    await feed.initial_metadata()
+    async with RawCaller(it.address, window=1000) as idle, RawCaller(it.address, 1000) as unused:
+        await idle.call(f"{REGISTRY}/Lookup", pb.LookupRequest(name="user:a"))
+        await unused.call("grpc.health.v1.Health/Check", health_pb2.HealthCheckRequest())
+        await asyncio.wait_for(asyncio.gather(idle.closed(), unused.closed()), 15)
+    assert await says(it, "closed an idle connection")
+    await it.registry.Register(pb.RegisterRequest(name="user:a"))
+    assert (await feed.read()).revision == 1  # type: ignore[union-attr]
     await it.ended()
 
 

@@ -368,6 +368,10 @@ class Context:
     def peer(self) -> str:
         return hex(id(self))
 
+    def add_done_callback(self, callback: Any) -> None:
+        """Calls it at once. Only the guard of the memory uses this, and it does not run here."""
+        callback(self)
+
     async def send_initial_metadata(self, metadata: Any) -> None:
         """Does nothing, because no caller here waits for the headers."""
 
@@ -416,6 +420,10 @@ class _Stream:
     def peer(self) -> str:
         """Returns a different peer for each stream."""
         return hex(id(self))
+
+    def add_done_callback(self, callback: Any) -> None:
+        """Calls it at once. Only the guard of the memory uses this, and it does not run here."""
+        callback(self)
 
     async def send_initial_metadata(self, metadata: Any) -> None:
         """Does nothing, because no caller here waits for the headers."""
