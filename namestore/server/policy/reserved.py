@@ -4,6 +4,10 @@ Each word is compared, ignoring case, with the canonical local part and with its
 without wildcards also match across separators: `login` matches `log-in`. If the policy squeezes, so
 do words with wildcards, unless they contain punctuation, which is then significant.
 
+Words of five letters or more are also compared without *disguises*: accents do not count, and `i`,
+`l` and `1` are alike. So `admin` matches `ạdmin` and `adm1n`. For shorter words that would refuse
+honest names: `all` would match `Ali`.
+
 `*` matches any number of characters, `?` exactly one. In skeletons, too, a match ends only at the
 end of a character: `*n` does not match `adam`, although `m` looks like `rn`.
 
@@ -14,7 +18,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import NamedTuple
 
@@ -26,7 +30,7 @@ from namestore.server.policy.confusables import (
     packaged,
     skeleton,
     small_looks,
-    units,
+    visible_characters,
 )
 from namestore.server.policy.profiles import plain_letters
 
@@ -42,6 +46,9 @@ _SMALL_CAPITALS = str.maketrans(
     "\u0274\u1d0f\u1d18\ua7af\u0280\ua731\u1d1b\u1d1c\u1d20\u1d21\u028f\u1d22",
     "abcdefghjklmnopqrstuvwyz",
 )
+_DISGUISED_LETTERS_MIN = 5
+# The blocks of combining marks for all scripts. They lack the vowel signs of single scripts.
+_ACCENTS = re.compile("[\u0300-\u036f\u1ab0-\u1aff\u1dc0-\u1dff\u20d0-\u20ff\ufe20-\ufe2f]+")
 _PATH_BREAKERS = re.compile(r"[/\\?#%;]")
 
 
@@ -115,10 +122,10 @@ class Reserved:
         self._empty = not words
         self._squeezes = squeezes
         self._plain = _Index(words, fold, str)
-        self._looks = _Index([word for word in words if not _DOTS.fullmatch(word)], fold, skeleton)
+        self._looks = _Looks([word for word in words if not _DOTS.fullmatch(word)], fold)
         squeezed = [word for word in words if _may_be_squeezed(word)] if squeezes else ()
         self._squeezed = _Index(squeezed, squeeze, str)
-        self._squeezed_looks = _Index(squeezed, squeeze, skeleton)
+        self._squeezed_looks = _Looks(squeezed, squeeze)
 
     def find(self, canonical: str, original: str) -> Hit | None:
         """Returns the reserved word that a local part matches or looks like, or None.
@@ -138,10 +145,10 @@ class Reserved:
             return Hit(word, looks_only=False)
         is_small = original == folded and not imitates_capitals(original)
         for text in (folded,) if is_small else _forms(folded, original):
-            word = self._looks.find_looks(text)
+            word = self._looks.find(text)
             if word is None and self._squeezes:
                 squeezed = squeeze(canonical) if text is folded else without_punctuation(text)
-                word = self._squeezed_looks.find_looks(squeezed)
+                word = self._squeezed_looks.find(squeezed)
             if word is not None:
                 return Hit(word, looks_only=True)
         return None
@@ -150,6 +157,40 @@ class Reserved:
 def _forms(folded: str, original: str) -> Iterable[str]:
     """The different ways in which readers may see a local part."""
     return dict.fromkeys((folded, original, small_looks(original)))
+
+
+class _Looks:
+    """Finds the words that a text looks like, or that it disguises. `spell` is as for `_Index`."""
+
+    def __init__(self, words: Sequence[str], spell: Callable[[str], str]) -> None:
+        long_words = [
+            word for word in words if sum(map(str.isalpha, word)) >= _DISGUISED_LETTERS_MIN
+        ]
+        self._skeletons = _Index(words, spell, skeleton)
+        self._long_undisguised = _Index(long_words, spell, _undisguised)
+        self._all_undisguised = _Index(words, spell, _undisguised)
+        self._are_ascii = all(map(str.isascii, words))
+
+    def find(self, text: str) -> str | None:
+        """Returns the word that `text` looks like. `text` is not a skeleton yet."""
+        undisguised = _undisguised(text)
+        # Within ASCII, equal skeletons are also equal when undisguised. So one search shows that
+        # the usual name matches no word in either form.
+        is_ascii = self._are_ascii and text.isascii()
+        if is_ascii and self._all_undisguised.find_looks(text, undisguised) is None:
+            return None
+        word = self._skeletons.find_looks(text, skeleton(text))
+        return word or self._long_undisguised.find_looks(text, undisguised)
+
+
+def _undisguised(text: str) -> str:
+    """Returns the skeleton without accents, and with an l for each i."""
+    if text.isascii():
+        return skeleton(text).replace("i", "l")
+    # Skeletons merge some accents with their letters, and turn some strokes and hooks into accents.
+    # So remove the accents before and after.
+    bare = _ACCENTS.sub("", unicodedata.normalize("NFD", text))
+    return _ACCENTS.sub("", skeleton(bare)).replace("i", "l")
 
 
 class _Index:
@@ -167,6 +208,7 @@ class _Index:
     def __init__(
         self, words: Iterable[str], spell: Callable[[str], str], look: Callable[[str], str]
     ) -> None:
+        self._look = look
         self._words: dict[str, str] = {}
         self._joined: dict[str, str] = {}
         self._patterns = _Patterns()
@@ -194,12 +236,13 @@ class _Index:
             return self._words.get(text, word)
         return self._patterns.find(text) if self._may_fit(text) else None
 
-    def find_looks(self, text: str) -> str | None:
-        """Returns the word that `text` looks like. `text` is not a skeleton yet."""
-        looks = skeleton(text)
+    def find_looks(self, text: str, looks: str) -> str | None:
+        """Returns the word that `text` looks like. `looks` is `text` in this index's form."""
         if word := self._joined.get(_joined(looks)):
             return self._words.get(looks, word)
-        return self._patterns.find(units(text)) if self._may_fit(looks) else None
+        if not self._may_fit(looks):
+            return None
+        return self._patterns.find(filter(None, map(self._look, visible_characters(text))))
 
     def _may_fit(self, text: str) -> bool:
         beginnings, ends = self._beginnings.get(text[:1]), self._ends.get(text[-1:])

@@ -37,8 +37,7 @@ def _confusable_lines() -> list[tuple[str, str]]:
 
 def test_every_line_of_the_confusables_makes_look_alikes() -> None:
     lines = _confusable_lines()
-    assert len(lines) == 6355
-    lines.remove(("\u04cf", "i"))  # the palochka is drawn as an l
+    assert len(lines) == 6565
     for source, target in [*lines, *prototypes().items()]:
         assert skeleton(source) == skeleton(target) == skeleton(skeleton(source))
 
@@ -50,7 +49,8 @@ def test_every_line_of_the_confusables_makes_look_alikes() -> None:
         "paypal \u0440\u0430\u0443\u0440\u04301 paypa1 paypaI paypa|",
         "scope \u0455\u0441\u043e\u0440\u0435",
         "modern rnodern",
-        "O 0",
+        "O 0 o",
+        "toolbox t00lbox",
         "o \u03bf \u0585",  # Greek, Armenian
         "a \U0001d5ba",  # mathematical
         "zo\u00e9 zoe\u0301 zoe\u0301\u200b",  # with a space of no width
@@ -67,6 +67,15 @@ def test_every_line_of_the_confusables_makes_look_alikes() -> None:
         "កណ្ដាល កណ្តាល កណ្\u200dដាល",  # Khmer: subscript da and ta
         "ស្ត្រី ស្រ្តី សី្ត្រ",  # the parts of a syllable in any order
         "ក\u17c4 ក\u17c1\u17b6",
+        "\u0192 f\u0326",  # only in Unicode 16
+        "\u0d10 \u0d0e\u0d46 \u0d46\u0d0e",  # Malayalam ai, as in Unicode 16 and as in 17
+        "\u0915\u0947 \u0915\u0947\u0947",  # a repeated vowel sign whose prototype is new in 17
+        "منير م\u08bdير م\u08bd\u200dير",  # the African noon has a dot inside a word
+        "نَصر \u08bdَصر",  # also before a vowel mark
+        "ماں ما\u08bd",  # but none at the end
+        "سفير س\u08bcير",  # the African qaf
+        "س\u06a2ير س\u08bbير",  # the African feh
+        "\u063cل \u06aeل",  # keheh and kaf, with three dots below
         "ஸ்ரீ ஶ்ரீ",  # Tamil
         "শরৎ শরত্\u200d",  # Bengali
         "བཀྲ་ཤིས བཀྲ་ཤིས་",  # Tibetan, with a last tsheg
@@ -76,10 +85,18 @@ def test_look_alikes_have_one_skeleton(local_parts: str) -> None:
     assert len({skeleton(local_part) for local_part in local_parts.split()}) == 1
 
 
-@pytest.mark.parametrize("local_parts", ("ដារា តារា", "ស្រី ស្រា", "ཀ་ར ཀར", "том tom", "Агоп Aron"))
+@pytest.mark.parametrize(
+    "local_parts", ("مان ما\u08bd", "ស្រី ស្រា", "ཀ་ར ཀར", "том tom", "Агоп Aron")
+)
 def test_names_that_readers_tell_apart_have_different_skeletons(local_parts: str) -> None:
     first, second = local_parts.split()
     assert skeleton(first) != skeleton(second)
+
+
+def test_the_skeleton_of_a_mark_has_no_character_that_python_does_not_know() -> None:
+    """A later Python would know it as a mark, and so compute other keys."""
+    marks = [char for char in prototypes() if len(char) == 1 and unicodedata.category(char) == "Mn"]
+    assert [mark for mark in marks if "Cn" in map(unicodedata.category, skeleton(mark))] == []
 
 
 def test_a_skeleton_grows_within_its_stated_bound() -> None:
@@ -102,7 +119,7 @@ def test_messages_escape_every_invisible_character() -> None:
 
 def test_the_packaged_tables_are_the_pinned_ones() -> None:
     text = packaged_table("confusables.txt")
-    assert "# Version: 16.0.0" in text
+    assert "# Version: 17.0.0" in text
     assert f"# total: {len(_confusable_lines())}" in text
     assert "# Version: 16.0.0" in packaged_table("properties.txt")
     assert "# Version: 16.0.0" in packaged_table("IdentifierType.txt")

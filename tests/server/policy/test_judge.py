@@ -67,7 +67,8 @@ def test_unique_keys_follow_the_policy(
         "anita \u0391\u039d\u0399\u03a4\u0391",  # Greek capitals
         "max \u041c\u0410\u0425",  # Cyrillic capitals
         "alice AIice",  # a capital I among other capitals
-        "bob B0B",
+        "bob B0B b0b",
+        "robin \ua4e3\ua4f3\ua4d0\ua4f2\ua4e0",  # Lisu letters, which look like capitals
     ),
 )
 def test_look_alikes_share_a_key_and_are_different_names(local_parts: str) -> None:
@@ -90,6 +91,10 @@ def test_look_alikes_share_a_key_and_are_different_names(local_parts: str) -> No
         ("ADMlN", "admin"),
         ("ADM1N", "admin"),
         ("AIl", "all"),
+        ("supp0rt", "support"),
+        ("adm1n", "admin"),
+        ("\u1ea1dmin", "admin"),
+        ("\u0405\u04ae\u0405\u0422\u0401\u041c", "system"),  # Cyrillic capitals with an accent
         ("postrnaster", "postmaster"),
         ("x-admin", "*-admin"),
         ("www", "www"),

@@ -28,7 +28,15 @@ def _meet(reserved: Reserved, local_part: str) -> Hit | None:
 
 # Word: what it is met by, what looks like it, and what it is not met by.
 MET = {
-    "admin": ("admin Admin", "\u0430dmin adrnin \uff41dmin", "admins adm\u00efn"),
+    "admin": ("admin Admin", "\u0430dmin adrnin \uff41dmin", "admins"),
+    # Disguises, which count from five letters on.
+    "moderator": ("moderator", "\u1e43oderator m\u00f6derator m0derat\u00f8r", "moderators"),
+    "files": ("files", "f1les flies f\u00efl\u00e9s fi\u0142es", "fties"),
+    "l\u00e9gal": ("L\u00c9GAL", "legal iegai", ""),
+    "staff-*": ("staff-x", "st\u1ea1ff-x", "st\u1ea1ffx"),
+    "*-admin": ("x-admin", "x-adm1n x-adm\u00edn", "xadm1n"),
+    "mail": ("mail", "mai1", "ma1l mali ma\u00efl"),
+    "all-*": ("all-x", "a11-x", "ali-x"),
     "ADMIN": ("admin", "\u0410DMIN", ""),
     "zoe\u0301": ("zo\u00e9", "", "zoe"),
     "stra\u00dfe": ("strasse", "", "strase"),
