@@ -71,7 +71,7 @@ class Characters:
                 _refuse("to allow a hyphen, write it last")
             else:
                 allowed += re.escape(item)
-                named.append(shown(item))
+                named.append("spaces" if item == " " else shown(item))
         self._unlisted = re.compile(f"[^{allowed}]")
         *most, last = named
         self.rule = f"use only {', '.join(most)} and {last}" if most else f"use only {last}"

@@ -31,10 +31,14 @@ from namestore.server.policy.profiles import (
     canonical_free_slug,
     canonical_slug,
     canonical_username,
+    canonical_words,
     email_form,
     fold_prefix,
+    hyphenated,
     invalid,
     invalid_character,
+    single_spaces,
+    without_surplus_spaces,
 )
 from namestore.server.policy.reserved import (
     Hit,
@@ -133,11 +137,19 @@ class Judge:
             InvalidRequest: The policy has invalid `characters`, reserved words or domains.
         """
         self.policy = policy
+        self._characters = Characters(policy.characters) if policy.characters else None
+        # Whether a username can have several words.
+        self._has_spaces = (
+            policy.profile is Profile.USERNAME
+            and self._characters is not None
+            and self._characters.find_other(" ") is None
+        )
         shipped = shipped_words() if policy.reserved_shipped else ()
-        self._reserved = Reserved((*policy.reserved, *shipped), policy.squeeze)
+        self._reserved = Reserved((*policy.reserved, *shipped), policy.squeeze, self._has_spaces)
         self._address = email_form(policy)
         self._form = _FORMS.get(Profile(policy.profile), self._address)
-        self._characters = Characters(policy.characters) if policy.characters else None
+        if self._has_spaces:
+            self._form = canonical_words
         if policy.characters and policy.profile is Profile.SLUG:
             self._form = canonical_free_slug
         self._unused = unused_letters() if policy.living_letters_only else frozenset()
@@ -161,13 +173,18 @@ class Judge:
         return canonical
 
     def stored(self, local_part: str) -> str:
-        """Returns the form of an existing local part. An invalid local part only loses its case."""
+        """Returns the form of an existing local part.
+
+        An invalid local part only loses its case and, if the policy allows spaces, surplus ones.
+        """
         with suppress(InvalidName):
             return self.canonical(local_part)
         if len(local_part) > LOCAL_PART_CHARS_MAX:
             return local_part  # no name is stored under it
         plain = unicodedata.normalize("NFC", local_part)
         folded = self.prefix(plain)
+        if self._has_spaces:
+            folded = folded.rstrip(" ") or plain  # a name of only spaces must not become empty
         with suppress(InvalidName):
             return self.canonical(folded)
         return (
@@ -188,9 +205,19 @@ class Judge:
     def prefix(self, text: str) -> str:
         """Returns how the canonical forms of local parts with the NFC prefix `text` begin."""
         if not self.policy.scoped:
-            return fold_prefix(Profile(self.policy.profile), text)
+            return self._prefix(text)
         scope, slash, rest = text.partition("/")
-        return scope + slash + fold_prefix(Profile(self.policy.profile), rest)
+        return scope + slash + self._prefix(rest)
+
+    def _prefix(self, text: str) -> str:
+        if self._has_spaces:
+            # A space at the end stays: the prefix "Ann " covers "Ann Lee", but not "Anna".
+            text = single_spaces(text).lstrip(" ")
+        return fold_prefix(Profile(self.policy.profile), text)
+
+    def _hyphenated(self, text: str) -> str:
+        """Turns the spaces between words into hyphens, so that squeezing removes them, too."""
+        return hyphenated(text) if self._has_spaces else text
 
     def _canonical(self, local_part: str) -> str:
         if not local_part:
@@ -239,7 +266,8 @@ class Judge:
                 raise invalid_character(canonical, position, characters.rule, policy.characters)
             if len(canonical) > policy.length_max:
                 raise self._wrong_length(local_part, canonical)
-        hit = None if override else self._reserved.find(canonical, local_part)
+        seen = without_surplus_spaces(local_part) if self._has_spaces else local_part
+        hit = None if override else self._reserved.find(canonical, seen)
         # Names that are older than a reserved word can still be respelled.
         if hit and not (exists and self._reserved.find(canonical, canonical)):
             return _refuse_reserved(local_part, hit)
@@ -264,17 +292,18 @@ class Judge:
 
     def _with_keys(self, local_part: str, scope: str, canonical: str) -> Judged:
         policy, is_ascii = self.policy, canonical.isascii()
-        squeezed = squeeze(canonical) if policy.squeeze else None
+        squeezed = squeeze(self._hyphenated(canonical)) if policy.squeeze else None
         grouped = self._grouped(scope, canonical) if policy.exclusion_group else None
         if not policy.look_alikes:
             folded = fold(canonical) if self._folds else None
             return Judged(local_part, canonical, None, (), squeezed, grouped, folded)
         looks = skeleton(squeezed or canonical)
-        if local_part == canonical and is_ascii and not policy.squeeze:
+        seen = without_surplus_spaces(local_part) if self._has_spaces else local_part
+        if seen == canonical and is_ascii and not policy.squeeze:
             return Judged(local_part, canonical, looks, (), squeezed, grouped)
-        as_shown = without_punctuation(local_part) if policy.squeeze else local_part
+        as_shown = without_punctuation(self._hyphenated(seen)) if policy.squeeze else seen
         shown_looks = set()
-        if local_part != canonical or policy.squeeze or imitates_capitals(local_part):
+        if seen != canonical or policy.squeeze or imitates_capitals(seen):
             shown_looks = {skeleton(as_shown), skeleton(small_looks(as_shown))}
         if self._folds and not is_ascii:
             shown_looks.add(skeleton(fold(canonical)))

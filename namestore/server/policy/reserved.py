@@ -32,7 +32,7 @@ from namestore.server.policy.confusables import (
     small_looks,
     visible_characters,
 )
-from namestore.server.policy.profiles import plain_letters
+from namestore.server.policy.profiles import hyphenated, plain_letters
 
 _WILDCARD = re.compile(r"([*?])")
 _PUNCTUATION = re.compile(r"[-_.]+")
@@ -106,19 +106,25 @@ class Hit(NamedTuple):
 class Reserved:
     """The reserved words of one policy, compiled. Immutable and thread-safe."""
 
-    def __init__(self, words: Iterable[str], squeezes: bool) -> None:
+    def __init__(self, words: Iterable[str], squeezes: bool, has_spaces: bool = False) -> None:
         """Compiles the words.
 
         Args:
             words: The words as written, including wildcards.
             squeezes: Whether to compare the squeezed local parts, too.
+            has_spaces: Whether names have several words. A space then counts as a hyphen, in names
+                and in reserved words: `admin-*` matches `Admin Team`.
 
         Raises:
             InvalidRequest: A word would match every local part, or none.
         """
-        words = tuple(words)
+        # Each word as the policy writes it, by the form in which it is compared.
+        self._written: dict[str, str] = {}
         for word in words:
             _check(word)
+            self._written.setdefault(hyphenated(word) if has_spaces else word, word)
+        words = tuple(self._written)
+        self._has_spaces = has_spaces
         self._empty = not words
         self._squeezes = squeezes
         self._plain = _Index(words, fold, str)
@@ -137,12 +143,14 @@ class Reserved:
         """
         if self._empty:
             return None
+        if self._has_spaces:
+            canonical, original = hyphenated(canonical), hyphenated(original)
         folded = fold(canonical)
         word = self._plain.find(folded)
         if word is None and self._squeezes:
             word = self._squeezed.find(squeeze(canonical))
         if word is not None:
-            return Hit(word, looks_only=False)
+            return Hit(self._written[word], looks_only=False)
         is_small = original == folded and not imitates_capitals(original)
         for text in (folded,) if is_small else _forms(folded, original):
             word = self._looks.find(text)
@@ -150,7 +158,7 @@ class Reserved:
                 squeezed = squeeze(canonical) if text is folded else without_punctuation(text)
                 word = self._squeezed_looks.find(squeezed)
             if word is not None:
-                return Hit(word, looks_only=True)
+                return Hit(self._written[word], looks_only=True)
         return None
 
 

@@ -206,6 +206,16 @@ def test_usernames_that_differ_only_in_case_exclude_each_other(
         assert names.register(f"{space}:{second}", "bob").refusal is Refusal.CONFUSABLE
 
 
+@pytest.mark.parametrize(("held", "typed"), (("Işık", "ışık"), ("کریمی", "كريمي")))
+def test_the_letters_of_another_keyboard_find_nothing_but_are_refused(
+    names: NameStore, held: str, typed: str
+) -> None:
+    """This is a limit that the guide to policies states."""
+    assert names.register(f"username:{held}", "ann")
+    assert names.lookup(f"username:{typed}") is None
+    assert names.register(f"username:{typed}", "bob").refusal is Refusal.CONFUSABLE
+
+
 def test_list_folds_its_prefix(names: NameStore) -> None:
     put(names, "people", preset="username")
     assert all(names.register_many(["people:Zoé", "people:O'Hara", "people:Omar"], "ann"))

@@ -236,6 +236,10 @@ def test_the_console_shows_names_and_confirms_changes(page: Any) -> None:
     page.get_by_label("Names, one per line").fill("hello\n@bob")
     page.get_by_role("button", name="Try").click()
     page.get_by_text("use only letters, digits").wait_for()
+    page.get_by_label("Allowed characters").fill("a-z ")  # the last one is a space
+    page.get_by_label("Names, one per line").fill("Ann Lee")
+    page.get_by_role("button", name="Try").click()
+    page.get_by_text("The name would be accepted").wait_for()
 
     page.get_by_role("button", name="Sign out").click()
     sign_in(page, "support")

@@ -23,7 +23,7 @@ LOCAL_PARTS = (
     ("mia", "rnia", "Mia", "admin"),
 )
 OWNERS = ("ann", "bob", "cem")
-_SHAPES = str.maketrans("I10", "llO")
+_SHAPES = str.maketrans("I10O", "lloo")
 
 
 class Row(NamedTuple):

@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from namestore.api.names import LOCAL_PART_BYTES_MAX
@@ -23,7 +23,14 @@ from namestore.server.policy.confusables import SKELETON_BYTES_MAX, prototypes, 
 from namestore.server.policy.judge import Judge, Judged, PolicyRefusal
 from namestore.server.policy.reserved import fold, squeeze
 
+_WORDS = replace(PRESETS["username"], characters="[:alpha:][:digit:]_.' -")
+WITH_SPACES = [
+    _WORDS,
+    replace(_WORDS, squeeze=True),
+    Policy(profile=Profile.USERNAME, characters="[:alpha:][:digit:] -~"),
+]
 POLICIES = [
+    *WITH_SPACES,
     PRESETS["username"],
     PRESETS["slug"],
     Policy(profile=Profile.USERNAME),
@@ -68,7 +75,7 @@ words = st.one_of(
 addresses = st.builds(
     "{}@{}.{}".format, words, words, st.sampled_from(("org", "Example.ORG", "de"))
 )
-names = words | addresses | st.sampled_from(KEPT)
+names = words | addresses | st.builds("{} {}".format, words, words) | st.sampled_from(KEPT)
 
 
 def _check_fixed_point(judge: Judge, name: str) -> None:
@@ -117,6 +124,48 @@ def test_a_scope_changes_nothing_but_the_start_of_each_key(name: str, policy: Po
     assert isinstance(judged, Judged)
     assert judged.canonical == scoped.canonical(f"Ann/{name}") == f"Ann/{plain.canonical}"
     assert judged.keys == tuple((kind, f"Ann/{key}") for kind, key in plain.keys)
+
+
+_SPACES = [char for char in map(chr, range(0x3001)) if unicodedata.category(char) == "Zs"]
+# Words of one script, which a policy often allows together; or any words.
+_several_words = st.sampled_from(
+    (*_SCRIPTS, *_SCRIPTS_WITH_RULES, "AaIl1", "\u0627\u06281")
+).flatmap(
+    lambda chars: st.lists(st.text(chars, min_size=1, max_size=5), min_size=1, max_size=3)
+) | st.lists(words, min_size=1, max_size=3)
+
+
+@settings(max_examples=3 * settings().max_examples)
+@given(_several_words, st.data())
+def test_other_spaces_never_give_a_name_a_second_owner(
+    parts: list[str], data: st.DataObject
+) -> None:
+    """Both spellings are stored as one name with the same keys, or both are refused."""
+    end, gap = st.text(_SPACES, max_size=2), st.text(_SPACES, min_size=1, max_size=3)
+    plain = " ".join(parts)
+    assume(not set(plain) <= set(_SPACES))
+    spaced = data.draw(end) + "".join(part + data.draw(gap) for part in parts[:-1])
+    spaced += parts[-1] + data.draw(end)
+    for judge in map(_judge, WITH_SPACES):
+        first, second = judge.judge(plain), judge.judge(spaced)
+        if isinstance(first, PolicyRefusal):
+            assert isinstance(second, PolicyRefusal)
+        else:
+            assert second == first._replace(original=spaced)
+        # An existing row keeps a name that the policy refuses.
+        assert judge.existing(spaced) == judge.existing(plain)._replace(original=spaced)
+
+
+@given(_several_words)
+def test_a_space_is_refused_where_a_hyphen_would_be(parts: list[str]) -> None:
+    assume(set("".join(parts)).isdisjoint(_SPACES))
+    for judge in map(_judge, WITH_SPACES):
+        spaced, hyphenated = judge.judge(" ".join(parts)), judge.judge("-".join(parts))
+        if isinstance(spaced, PolicyRefusal):
+            assert isinstance(hyphenated, PolicyRefusal)
+        else:
+            assert isinstance(hyphenated, Judged)
+            assert spaced.canonical.replace(" ", "-") == hyphenated.canonical
 
 
 def _as_seen(name: str) -> str:

@@ -330,9 +330,10 @@ class Judge:
         found = set()
         if any(word in policy.reserved for policy in policies):
             found.add("RESERVED_WORD")
-        is_no_slug = (
-            any(policy.profile is Profile.SLUG for policy in policies) and "_" in local_part
-        )
+        is_no_slug = any(policy.profile is Profile.SLUG for policy in policies) and not {
+            "_",
+            " ",
+        }.isdisjoint(local_part)
         both = {spelled(policy, name) for policy in (space.policy, space.pending)}
         if is_no_slug or (space.pending is not None and len(both) > 1):
             found.add("INVALID_BY_POLICY")

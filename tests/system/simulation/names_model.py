@@ -71,18 +71,22 @@ _PUNCTUATION = str.maketrans("", "", "-_.")
 
 def spelled(policy: Policy | None, name: str) -> str:
     """Returns the canonical form of a name."""
+    if policy is not None and policy.profile is Profile.USERNAME:  # it allows spaces
+        return " ".join(name.lower().split())
     small = policy is not None and policy.profile is Profile.SLUG
     return name.lower() if small else name
 
 
 def keys_of(policy: Policy, name: str) -> Keys:
-    """Returns the unique keys of a label that consists of letters, 1, `-` and `_`."""
+    """Returns the unique keys of a label that consists of letters, 1, spaces, `-` and `_`."""
     label, group = name.partition(":")[2], policy.exclusion_group
     own = _own_keys(policy, label)
     return (*own, (int(KeyKind.GROUP), f"{group}:{label}")) if group else own
 
 
 def _own_keys(policy: Policy, label: str) -> Keys:
+    if policy.profile is Profile.USERNAME:  # it squeezes, and reads a space as a hyphen
+        label = label.replace(" ", "-")
     squeezed, looks = label.lower().translate(_PUNCTUATION), label.translate(_LOOK_ALIKE)
     if policy.look_alikes and policy.squeeze:
         # The label as it is shown has a key, too, if it has capital letters.

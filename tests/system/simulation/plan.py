@@ -123,7 +123,8 @@ class Lives:
     Attributes:
         callers: Number of callers.
         local_parts: Number of local parts that they use in each namespace.
-        capitals: Share of the calls that capitalize names.
+        capitals: Share of the calls that capitalize names, and double their spaces.
+        spaces: Whether some local parts have a space.
         policy: Index into `callers_whole.POLICIES` of the first policy. Negative: none.
         policies: Share of the calls that concern policies.
         events: Minimum number of events to keep. 0: not configured.
@@ -136,6 +137,7 @@ class Lives:
     callers: int = 0
     local_parts: int = 4
     capitals: float = 0.0
+    spaces: bool = False
     policy: int = -1
     policies: float = 0.0
     events: int = 0

@@ -392,6 +392,8 @@ def with_whole_callers(plan: Plan) -> Plan:
         closes=random.Random(f"closes {plan.seed}").choice([0, 0, 1.0, 4.0]),
         staff=random.Random(f"staff {plan.seed}").choice([0, 0, 0.2]),
     )
+    if random.Random(f"spaces {plan.seed}").random() < 0.2:
+        lives = replace(lives, spaces=True, capitals=0.3, policy=13)  # that policy allows spaces
     every = {"drain": rng.choice([2.0, 6.0]), "clock_jump": rng.choice([1.0, 3.0])}
     wanted = {kind: mean for kind, mean in every.items() if rng.random() < 0.4}
     return replace(

@@ -5,12 +5,16 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
+import pytest
 from django.contrib.auth import aauthenticate, authenticate
 from django.contrib.auth.hashers import MD5PasswordHasher, make_password
+from django.db import transaction
 from django.test import RequestFactory, TestCase
 
-from namestore.contrib.django import client
+from namestore import Policy
+from namestore.contrib.django import available_name, client
 from namestore.contrib.django.auth import ModelBackend, counted_name, lockout_key
+from namestore.contrib.django.fields import NameRefused
 from tests.contrib.claims.log_ins.models import User
 
 
@@ -43,6 +47,18 @@ class LogIns(TestCase):
         backend = type("ByHandle", (ModelBackend,), {"field": "handle"})()
         assert backend.authenticate(None, "BILLIE", "secret") == self.user
         assert backend.authenticate(None, "Bi11ie", "secret") is None
+
+    def test_a_name_of_several_words_logs_in_with_any_spaces(self) -> None:
+        assert client().put_namespace("user", Policy(profile="username", characters="a-z0-9 "))
+        self.user.handle = "Ann Lee"
+        self.user.save()
+        backend = type("ByHandle", (ModelBackend,), {"field": "handle"})()
+        for typed in ("ann lee", " Ann  Lee ", "Ann\u00a0Lee"):
+            assert backend.authenticate(None, typed, "secret") == self.user
+            with pytest.raises(NameRefused), transaction.atomic():
+                User.objects.create(email="other@example.org", handle=typed)
+        assert backend.authenticate(None, "AnnLee", "secret") is None
+        assert available_name(User, "Ann Lee", field="handle") == "Ann Lee2"
 
     def test_inactive_and_hidden_users_cannot_log_in(self) -> None:
         for is_hidden in (False, True):
