@@ -202,6 +202,28 @@ async def test_everything_is_answered_after_a_half_close(caller: Caller, fake: F
     assert caller.granted == {1: 1}
 
 
+async def test_the_checks_of_a_caller_that_has_left_stop_and_its_writes_go_on(
+    caller: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    began, finished, has_left = [], [], asyncio.Event()
+
+    async def slow_call(request: Any, timeout: float) -> Any:
+        began.append(type(request))
+        await has_left.wait()
+        finished.append(type(request))
+        raise errors.Overloaded("no answer is needed")
+
+    for call in ("check", "register"):
+        monkeypatch.setattr(caller.node, call, slow_call)
+    caller.say(Item(id=1, check={"names": ["user:a"]}), Item(id=2, register={"name": "user:a"}))
+    await until(lambda: len(began) == 2)
+    caller.session.cancel()
+    await asyncio.wait([caller.session])
+    has_left.set()
+    await until(lambda: pb.RegisterRequest in finished)
+    assert finished == [pb.RegisterRequest]
+
+
 async def test_calls_beyond_the_window_are_refused_at_once(
     caller: Caller, fake: FakeEngine
 ) -> None:
