@@ -26,13 +26,14 @@ _CLASSES = {
 _NON_JOINER = "\u200c"
 _JOINERS = (_NON_JOINER, "\u200d")
 _VIRAMA = 9  # the combining class
-# Punctuation that belongs to the spelling of a word, and so counts as a letter in its place.
+# Signs that belong to the spelling of a word, and so count as letters in their place.
 _JAPANESE = "[\u3041-\u30fa\u30fc\u4e00-\u9fff]"
 _SPELLING = re.compile(
     "(?<=[lL])\u00b7(?=[lL])"  # the middle dot of Catalan
     "|(?<=[\u0f40-\u0fbc])\u0f0b"  # the tsheg, which ends a Tibetan syllable
     f"|(?<={HEBREW})\u05f4(?={HEBREW})"  # the gershayim
     f"|(?<={_JAPANESE})\u30fb(?={_JAPANESE})"  # the dot between the parts of a foreign name
+    "|\u3007"  # the zero of Chinese and Japanese numerals, whose other digits are letters
 )
 
 

@@ -382,13 +382,13 @@ async def test_a_settle_needs_no_thread_under_a_policy(
 async def test_a_batch_stays_one_command_whatever_its_names(node: Node, fake: FakeEngine) -> None:
     govern(fake, USERNAME)
     await node.register(wish("user:taken"), WAIT)
-    local_parts = ["Ann", "taken", "admin", "Zo\u00eb", "two words", "bob", "ANN", "b0b"]
+    local_parts = ["Ann", "taken", "admin", "Zo\u00eb", "two words", "bob", "ANN", "b2b"]
     batch = pb.RegisterManyRequest(
         names=[f"user:{each}" for each in local_parts], short_answer=True
     )
     answer = await node.register_many(batch, WAIT)
     assert [list(map(names_asked, each)) for each in fake.calls.proposals] == [[1], [6]]
-    assert answer.granted.names == ["user:ann", "user:zo\u00eb", "user:bob", "user:b0b"]
+    assert answer.granted.names == ["user:ann", "user:zo\u00eb", "user:bob", "user:b2b"]
     refusals = dict(zip(answer.places, (each.refusal for each in answer.results), strict=True))
     assert refusals == {
         1: records_pb2.TAKEN,
