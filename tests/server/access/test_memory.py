@@ -155,6 +155,25 @@ async def test_a_pause_of_the_node_is_not_blamed_on_a_busy_caller(
     assert reasons == []
 
 
+async def test_stalled_calls_count_with_what_they_may_still_send(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Many sessions that wait for a request, each on its own connection, do not count."""
+    monkeypatch.setattr(memory, "_memory_bytes", lambda _: 0)
+    reasons: list[str] = []
+    guard = MemoryGuard(100 * memory.UNREAD_BYTES_MAX, reasons.append)
+    sessions = [f"ipv4:127.0.0.1:{port}" for port in range(2, 200)]
+    with ExitStack() as calls:
+        for peer in sessions + ["ipv4:127.0.0.1:1"] * 101:
+            wait = Wait()
+            wait.since -= 60
+            calls.enter_context(guard.watches(wait, peer))
+        running = asyncio.create_task(guard.run())
+        await until(lambda: bool(reasons))
+        running.cancel()
+    assert len(reasons) == 1
+
+
 async def test_an_operation_finishes_although_its_caller_is_cancelled() -> None:
     """Otherwise, gRPC would never free its memory. A late error is not logged."""
     answer = asyncio.get_running_loop().create_future()

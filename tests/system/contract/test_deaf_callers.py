@@ -243,7 +243,7 @@ async def test_idle_connections_are_closed_when_memory_is_short(tmp_path: Path) 
         await asyncio.wait_for(asyncio.gather(idle.closed(), unused.closed()), 15)
     assert await says(it, "closed an idle connection")
     await it.registry.Register(pb.RegisterRequest(name="user:a"))
-    assert (await feed.read()).revision == 1  # type: ignore[union-attr]
+    assert (await feed.read()).revision == 1  # type: ignore[attr-defined]
     await it.ended()
 
 
