@@ -126,7 +126,7 @@ def test_an_exclusion_group_is_refused_while_its_names_conflict(logins: NameStor
 
 
 def test_respelling_cannot_produce_a_reserved_word(names: NameStore) -> None:
-    """A capital I looks like an l."""
-    names.put_namespace("sign", policy_from({"profile": "username", "reserved": ["login"]}))
-    names.register("sign:iogin", owner="a")
-    assert names.rename("sign:iogin", "sign:Iogin", owner="a").refusal is Refusal.RESERVED_WORD
+    """A capital I looks like an l. A small i does so only in words of five letters or more."""
+    names.put_namespace("sign", policy_from({"profile": "username", "reserved": ["list"]}))
+    names.register("sign:iist", owner="a")
+    assert names.rename("sign:iist", "sign:Iist", owner="a").refusal is Refusal.RESERVED_WORD
