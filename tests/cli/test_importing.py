@@ -185,7 +185,7 @@ def test_invalid_names_do_not_stop_the_others(run: Run, store: ObservedStore) ->
     (
         (errors.OutcomeUnknown("lost"), 4),
         (errors.NoQuorum("no majority"), 3),
-        (errors.PermissionDenied("not you"), 1),
+        (errors.PermissionDenied("not you"), 5),
         (KeyboardInterrupt(), 130),
     ),
 )
