@@ -73,6 +73,21 @@ tests:
           - labels: 'ALERTS{alertname="NamestoreUnavailable", alertstate="firing", job="namestore", severity="page"}'
             value: 1
 
+  - name: a missing link raises an alert, unless it returns soon or its peer is down
+    interval: 1m
+    input_series:
+      - {series: 'namestore_info{job="namestore", instance="n2", node="n2"}', values: 1x10}
+      - {series: 'namestore_info{job="namestore", instance="n3", node="n3"}', values: 1x10}
+      - {series: 'namestore_info{job="namestore-other", instance="n4", node="n4"}', values: 1x10}
+      - {series: 'namestore_raft_peer_connected{job="namestore", instance="n1", peer="n2"}', values: 1x7 0 0 1}
+      - {series: 'namestore_raft_peer_connected{job="namestore", instance="n2", peer="n3"}', values: 0x10}
+      - {series: 'namestore_raft_peer_connected{job="namestore", instance="n2", peer="n4"}', values: 0x10}
+    promql_expr_test:
+      - expr: count by (alertname, instance, peer) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="NamestoreLinkMissing", instance="n2", peer="n3"}', value: 1}
+
   - name: a cluster whose time is ahead or behind raises an alert, unless that passes
     interval: 1m
     input_series:
