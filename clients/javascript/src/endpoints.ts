@@ -16,6 +16,9 @@ const PROBE_AGAIN_MS = 1000;
 // How long a call waits for the status of the nodes that it does not use.
 const COMPARE_MS = 500;
 const PROBE_TIMEOUT_MS = 5000;
+// After an answer that was this slow, a node counts as busy for this long.
+const SLOW_MS = 250;
+const BUSY_MS = 1000;
 
 export class Endpoint {
   /** Its last status. Undefined: it was not asked yet, or has stopped answering. */
@@ -26,8 +29,20 @@ export class Endpoint {
   answeredAt = Number.NEGATIVE_INFINITY;
   /** The last request for its status, until it ends. */
   probe: Promise<void> | undefined;
+  #slowAnswerAt = Number.NEGATIVE_INFINITY;
 
   constructor(readonly url: string) {}
+
+  /** Records that it has served a call. */
+  served(sentAt: number): void {
+    this.failure = undefined;
+    if (since(sentAt) >= SLOW_MS) this.#slowAnswerAt = performance.now();
+  }
+
+  /** How much longer it counts as busy: it serves calls, but slowly. 0: it is quick, or silent. */
+  get busyMs(): number {
+    return Math.max(BUSY_MS - since(this.#slowAnswerAt), 0);
+  }
 
   /** True if it has said lately for which cluster it serves calls. */
   get isReady(): boolean {
