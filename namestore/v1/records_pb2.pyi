@@ -216,7 +216,8 @@ class PolicyDetails(_message.Message):
     - BAD_FORM: FIRST_CHARACTER and LAST_CHARACTER (see `character`); NEEDS_LETTER;
       NEEDS_LETTER_OR_DIGIT; HYPHENS (first, last or twice in a row); DIRECTIONS (mixed writing
       directions); EMAIL_ADDRESS; EMAIL_DOMAIN; EMAIL_DOTS (a stray dot before the @); SCOPE (the
-      name has none); NEW_POLICY (the policy that is being applied spells it differently).
+      name has none); NEW_POLICY (the policy that is being applied spells it differently); SPACES (a
+      typographic space, such as a thin one, or more than three spaces in a row).
     - RESERVED_WORD: LOOK_ALIKE, PREFIX or SUFFIX, if the name looks like, begins with or ends with
       the word in `conflicts_with`; URL, if it contains that text, which has a meaning in a URL.
     """
