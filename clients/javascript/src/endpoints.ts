@@ -172,8 +172,10 @@ export class Endpoints {
 function checked(given: unknown): string {
   const text = String(given).trim();
   if (!/^https?:\/\/[^@?#]+$/i.test(text) || !URL.canParse(text)) {
+    // A password can stand before the host, and a token in the query.
+    const shown = text.replace(/^(\w+:\/\/)?.*@/, "$1…@").replace(/\?.*/, "?…");
     throw new ConfigError(
-      `the endpoint "${text.replace(/\/\/.*@/, "//…@")}" is not the URL of a node's HTTP ` +
+      `the endpoint "${shown}" is not the URL of a node's HTTP ` +
         "address; write it like http://127.0.0.1:7301",
     );
   }
