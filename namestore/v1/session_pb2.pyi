@@ -196,9 +196,15 @@ class SessionRequest(_message.Message):
     REGISTERS_FIELD_NUMBER: _builtins.int
     LOOKUPS_FIELD_NUMBER: _builtins.int
     TRACEPARENT_FIELD_NUMBER: _builtins.int
+    QUEUING_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     traceparent: _builtins.str
     """The span that the calls of this message belong to, as in the header `traceparent` (W3C Trace
     Context). Empty: they are not traced.
+    """
+    queuing_timeout_ms: _builtins.int
+    """For a caller that tries another node if this one is silent. If calls are queuing at the node,
+    this timeout replaces the shorter ones in the message, and the node reports `progress` well
+    before those would have ended. 0: the node does neither.
     """
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___SessionRequest.Item]:
@@ -218,10 +224,11 @@ class SessionRequest(_message.Message):
         registers: Global___SessionRequest.Registers | None = ...,
         lookups: Global___SessionRequest.Lookups | None = ...,
         traceparent: _builtins.str = ...,
+        queuing_timeout_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lookups", b"lookups", "registers", b"registers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "lookups", b"lookups", "registers", b"registers", "traceparent", b"traceparent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "lookups", b"lookups", "queuing_timeout_ms", b"queuing_timeout_ms", "registers", b"registers", "traceparent", b"traceparent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -390,6 +397,12 @@ class SessionResponse(_message.Message):
     ANSWERS_FIELD_NUMBER: _builtins.int
     GRANTED_FIELD_NUMBER: _builtins.int
     HOLDERS_FIELD_NUMBER: _builtins.int
+    BUSY_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    busy: _builtins.bool
+    """Calls are slow because the node has many. The caller should keep fewer in progress."""
+    progress: _builtins.bool
+    """The caller's unanswered calls are in a queue that moves, so it should not send them elsewhere."""
     @_builtins.property
     def answers(self) -> _containers.RepeatedCompositeFieldContainer[Global___SessionResponse.Answer]: ...
     @_builtins.property
@@ -402,10 +415,12 @@ class SessionResponse(_message.Message):
         answers: _abc.Iterable[Global___SessionResponse.Answer] | None = ...,
         granted: _abc.Iterable[Global___SessionResponse.Granted] | None = ...,
         holders: _abc.Iterable[Global___SessionResponse.Holders] | None = ...,
+        busy: _builtins.bool = ...,
+        progress: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "granted", b"granted", "holders", b"holders"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "busy", b"busy", "granted", b"granted", "holders", b"holders", "progress", b"progress"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
