@@ -50,6 +50,15 @@ def test_a_replica_serves_reads_and_writes_while_it_reaches_only_the_leader() ->
     assert (status.role, status.serving, status.has_quorum) == (Role.REPLICA, True, True)
 
 
+def test_a_replica_gets_an_entry_only_after_its_commit_and_then_at_once() -> None:
+    cluster = with_replicas()
+    cluster.write("a", "n:x", "u")
+    cluster.flush("ar")
+    assert cluster.raft("r").log.last_index < cluster.raft("a").log.last_index
+    cluster.flush()  # no time passes, so no heartbeat is due
+    assert cluster.owner("r", "n:x") == "u"
+
+
 def test_replicas_neither_commit_entries_nor_confirm_reads_nor_elect_a_leader() -> None:
     cluster = with_replicas("rs")
     cluster.crash("b", "c")
