@@ -736,18 +736,22 @@ class BackupChunk(_message.Message):
 
     DATA_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     cluster_id: _builtins.str
     """The cluster that was backed up."""
+    is_last: _builtins.bool
+    """A backup without its last chunk is incomplete, even if the stream ends with the status OK."""
     def __init__(
         self,
         *,
         data: _builtins.bytes = ...,
         cluster_id: _builtins.str = ...,
+        is_last: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "data", b"data"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "data", b"data", "is_last", b"is_last"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Feeds and exports when nodes fail, by scripted nodes on simulated time."""
+"""Feeds, exports and backups when nodes fail, by scripted nodes on simulated time."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from namestore import errors
 from namestore.client.connection import Silence
-from namestore.v1 import records_pb2
+from namestore.v1 import cluster_pb2, records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.scripted_nodes import Scene, simulated
 
@@ -125,6 +125,15 @@ async def test_an_incomplete_export_always_raises(
     for _ in range(2):
         with pytest.raises(error):
             await anext(export)
+
+
+@simulated
+async def test_a_backup_that_ends_early_with_the_status_ok_raises(scene: Scene) -> None:
+    script(scene, [cluster_pb2.BackupChunk(data=b"first"), None])
+    backup = scene.names.cluster.backup()
+    assert await anext(backup) == b"first"
+    with pytest.raises(errors.Unavailable, match="before the last page"):
+        await anext(backup)
 
 
 @simulated
