@@ -31,7 +31,7 @@ def owned(names: NameStore, owner: str, prefix: str = "") -> list[str]:
 
 def events(names: NameStore, prefix: str = "") -> list[NameEvent]:
     """Returns the whole feed. The prefix must include the last name that this registers."""
-    last = names.register_slug("user:zz", short=True)
+    last = names.register_slug("user:zz-", short=True)
     found = []
     with names.watch(prefix, from_revision=1) as feed:
         while (event := next(feed)).record != last:
