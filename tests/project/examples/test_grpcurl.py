@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from namestore import NameStore
+from tests.support.guides import set_policies_of
 from tests.support.programs import run_program
 from tests.support.served_node import served_node
 
@@ -23,6 +24,7 @@ pytestmark = [
 def test_the_guide_registers_a_name_and_a_post(tmp_path: Path) -> None:
     sign_up, post = re.findall(r"(?ms)^```sh\n(.*?)^```$", GUIDE.read_text())
     with served_node(tmp_path) as node, NameStore(node.endpoint) as names:
+        set_policies_of(GUIDE.name, "--endpoints", node.endpoint)
 
         def run(script: str) -> str:
             ended = run_program("bash", "-ec", script.replace("127.0.0.1:7101", node.endpoint))
