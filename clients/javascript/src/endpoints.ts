@@ -9,6 +9,7 @@
 import type { Status } from "./api.js";
 import type { Failure, Outcome } from "./attempt.js";
 import { ConfigError } from "./errors.js";
+import { atMost, since } from "./time.js";
 
 // How often a client that is in use asks for the status: normally, and while it cannot call.
 const PROBE_MS = 10_000;
@@ -180,16 +181,4 @@ function checked(given: unknown): string {
     );
   }
   return text.replace(/\/+$/, "");
-}
-
-function since(time: number): number {
-  return performance.now() - time;
-}
-
-/** Waits for a promise, but not longer than this. */
-async function atMost(timeoutMs: number, promise: Promise<unknown> | undefined): Promise<void> {
-  if (timeoutMs <= 0) return;
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  await Promise.race([promise, new Promise((done) => (timer = setTimeout(done, timeoutMs)))]);
-  clearTimeout(timer);
 }

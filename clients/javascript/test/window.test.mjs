@@ -1,0 +1,190 @@
+// The client's window, with imitated nodes and on simulated time.
+// tests/contrib/javascript/test_package.py runs this file.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Client } from "namestore";
+import { thrown } from "./support.mjs";
+
+const URLS = ["http://n1", "http://n2", "http://n3"];
+const STATUS = { leaderId: "n1", notServing: false, clusterId: "c", predecessorIds: [] };
+const STEP_MS = 10;
+
+const answer = (members, status = 200) => ({
+  status,
+  ok: status === 200,
+  text: async () => JSON.stringify(members),
+});
+const problem = (status, reason, retry) =>
+  answer({ status, reason, retry, detail: reason }, status);
+const granted = () => answer({ createRevision: "1", settled: [] });
+
+/** Nodes that answer one call after another, behind a link. Tests change the public members. */
+class Nodes {
+  roundTripMs = 10;
+  workMs = 1;
+  /** The round trips that open a connection: one for TCP, and up to two for TLS. */
+  handshakes = 0;
+  /** Returns the answer to a call that is not for the status. Undefined: the node is silent. */
+  respond = granted;
+  /** The URLs of those calls. */
+  calls = [];
+  now = 0;
+  #workEndsAt = 0;
+  #idleConnections = { n1: 0, n2: 0, n3: 0 };
+  #timers;
+
+  constructor(t) {
+    const original = performance.now; // a mock would record each of its many calls
+    performance.now = () => this.now;
+    t.after(() => (performance.now = original));
+    t.mock.timers.enable({ apis: ["setTimeout"] });
+    this.#timers = t.mock.timers;
+  }
+
+  client(urls = URLS) {
+    const fetch = (url, { signal }) =>
+      new Promise((done, fail) => {
+        signal.addEventListener("abort", fail);
+        this.#serve(new URL(url), signal).then(done);
+      });
+    return new Client(urls, { fetch });
+  }
+
+  async #serve({ href, host, pathname }, signal) {
+    const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
+    const isStatus = pathname === "/v1/status";
+    if (!isStatus) this.calls.push(href);
+    const response = isStatus ? answer({ ...STATUS, nodeId: host }) : this.respond(href);
+    if (this.#idleConnections[host]) this.#idleConnections[host]--;
+    else if (this.handshakes) await sleep(this.handshakes * this.roundTripMs);
+    if (!response) return new Promise(() => {});
+    this.#workEndsAt = Math.max(this.#workEndsAt, this.now) + this.workMs;
+    await sleep(this.#workEndsAt - this.now + this.roundTripMs);
+    if (!signal.aborted) this.#idleConnections[host]++;
+    return response;
+  }
+
+  /** Lets time pass until a promise has ended, and returns its value. */
+  async until(promise) {
+    let hasEnded = false;
+    Promise.allSettled([promise]).then(() => (hasEnded = true));
+    for (await new Promise(setImmediate); !hasEnded; await new Promise(setImmediate)) {
+      assert.ok(this.now < 600_000, "a call never ends");
+      this.now += STEP_MS;
+      this.#timers.tick(STEP_MS);
+    }
+    return promise;
+  }
+
+  pass(ms) {
+    return this.until(new Promise((done) => setTimeout(done, ms)));
+  }
+
+  /** Waits for calls from `begin`, and counts each outcome. */
+  async count(calls) {
+    const counts = {};
+    for (const outcome of await this.until(Promise.all(calls))) {
+      counts[outcome] = (counts[outcome] ?? 0) + 1;
+    }
+    return counts;
+  }
+}
+
+/** Begins registrations. Each promise gives "granted", or the error's name and reason. */
+function begin(client, count, options) {
+  return Array.from({ length: count }, () =>
+    client.register("room:a", options).then(
+      () => "granted",
+      ({ name, reason }) => (reason ? `${name} ${reason}` : name),
+    ),
+  );
+}
+
+for (const roundTripMs of [100, 200, 300]) {
+  test(`300 calls at once succeed at a distance of ${roundTripMs} ms`, async (t) => {
+    const nodes = Object.assign(new Nodes(t), { roundTripMs, handshakes: 2, workMs: 2 });
+    assert.deepEqual(await nodes.count(begin(nodes.client(), 300)), { granted: 300 });
+  });
+}
+
+test("in a long rush, the nodes work at their capacity, and the excess is not sent", async (t) => {
+  const nodes = Object.assign(new Nodes(t), { workMs: 10 });
+  const clients = [nodes.client(), nodes.client(), nodes.client(), nodes.client()];
+  const calls = [];
+  while (nodes.now < 25_000) {
+    for (const client of clients) calls.push(...begin(client, 8));
+    await nodes.pass(100);
+  }
+  const { granted, ...others } = await nodes.count(calls);
+  assert.deepEqual(Object.keys(others), ["Unavailable OVERLOADED"]);
+  assert.ok(granted > 0.9 * (25_000 / nodes.workMs), `${granted} calls were granted`);
+  assert.equal(nodes.calls.length, granted);
+});
+
+test("a refused name counts as an answer, and widens the window", async (t) => {
+  const nodes = Object.assign(new Nodes(t), { roundTripMs: 300 });
+  nodes.respond = () => problem(409, "TAKEN", "never");
+  assert.deepEqual(await nodes.count(begin(nodes.client(), 300)), { "Refused TAKEN": 300 });
+});
+
+test("in an outage, an unsent call says so, and is not overloaded", async (t) => {
+  const nodes = new Nodes(t);
+  const client = nodes.client();
+  await nodes.count(begin(client, 1));
+  nodes.respond = () => problem(503, "NO_QUORUM", "safe");
+  const outcomes = await nodes.count(begin(client, 100, { timeoutMs: 1000 }));
+  assert.deepEqual(outcomes, { "Unavailable NO_QUORUM": 100 });
+
+  nodes.respond = () => undefined;
+  const calls = begin(client, 16);
+  const unsent = nodes.until(client.register("room:a"));
+  await thrown(unsent, "Unavailable", { reason: undefined, message: /not sent.*n1: no answer/ });
+  await nodes.count(calls);
+});
+
+test("the window recovers after the link has become slower", async (t) => {
+  const nodes = new Nodes(t);
+  const client = nodes.client();
+  await nodes.count(begin(client, 100));
+  nodes.roundTripMs = 800;
+  while (nodes.now < 30_000) await nodes.count(begin(client, 100));
+  assert.deepEqual(await nodes.count(begin(client, 100)), { granted: 100 });
+});
+
+test("a settle does not wait behind new calls", async (t) => {
+  const nodes = new Nodes(t);
+  const client = nodes.client();
+  nodes.respond = (url) => (url.includes(":settle") ? granted() : undefined);
+  const calls = begin(client, 100);
+  await nodes.until(client.claims.settle("eu", { committed: ["c"] }));
+  assert.ok(nodes.now < 100);
+  await nodes.count(calls);
+});
+
+test("all calls leave a frozen node after one second", async (t) => {
+  const nodes = new Nodes(t);
+  const client = nodes.client();
+  await nodes.count(begin(client, 300));
+  nodes.respond = (url) => (url.startsWith(URLS[0]) ? undefined : granted());
+  const frozenAt = nodes.now;
+  assert.deepEqual(await nodes.count(begin(client, 100)), { granted: 100 });
+  assert.ok(nodes.now - frozenAt < 1300);
+});
+
+test("a call that a proxy refuses as overloaded was not applied", async (t) => {
+  const nodes = new Nodes(t);
+  // Later calls would get through to a busy node, too late for an answer.
+  nodes.respond = () => (nodes.now < 3100 ? problem(503, "OVERLOADED", "safe") : undefined);
+  const outcomes = await nodes.count(begin(nodes.client(URLS[0]), 100));
+  assert.deepEqual(outcomes, { "Unavailable OVERLOADED": 100 });
+});
+
+test("calls that their platform has dropped do not keep their places", async (t) => {
+  const nodes = new Nodes(t);
+  let count = 0;
+  const drops = async () => (++count <= 16 ? new Promise(() => {}) : granted());
+  const client = new Client(URLS[0], { fetch: drops, timeoutMs: 60_000 });
+  begin(client, 16);
+  assert.deepEqual(await nodes.count(begin(client, 1)), { granted: 1 });
+});
