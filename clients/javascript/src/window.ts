@@ -50,13 +50,14 @@ const LOOK_AGAIN_MS = 1000;
 // A call that has waited is sent only with this much time, or with this share of a short timeout.
 const RESERVE = { ms: 750, share: 0.4 };
 const RESERVE_IN_RUSH = { ms: 2000, share: 0.9 };
-// Without a quick answer for this long, the second of these applies.
+// The second of these applies once all answers have met a long queue for this time.
 const RUSH_AFTER_MS = 1000;
 // Nodes that were silent for this long are down, not busy.
 const SILENCE_MS = 2000;
 
 /** The right of one call to be in progress. */
 export interface Place {
+  /** When the window forgets the place, whether its call waits or is in progress. */
   heldUntil: number;
 }
 
@@ -67,7 +68,8 @@ export class Window {
   readonly #waiting = new Map<Place, () => void>();
   #quickestMs = QUICK_MS_MAX;
   #quickestAt = performance.now();
-  #quickAnswerAt = Number.NEGATIVE_INFINITY;
+  /** The time of the last answer that was quick, or for which `RESERVE` would be ample. */
+  #calmAt = Number.NEGATIVE_INFINITY;
   #lastArrivals: number[] = [];
   #gaveUpAt = Number.NEGATIVE_INFINITY;
   #answeredAt = Number.NEGATIVE_INFINITY;
@@ -75,7 +77,7 @@ export class Window {
   /** Waits for a place, which you must pass to `leave`. Undefined: too little time is left. */
   async enter(deadline: number, timeoutMs: number): Promise<Place | undefined> {
     this.#lastArrivals = [...this.#lastArrivals, performance.now()].slice(-ARRIVALS_KEPT);
-    const place = { heldUntil: 0 };
+    const place = { heldUntil: deadline };
     const spareMs = () => deadline - performance.now() - this.reserveMs(timeoutMs);
     const turn = new Promise<void>((wake) => this.#waiting.set(place, wake));
     this.#admit();
@@ -101,7 +103,8 @@ export class Window {
 
   /** Returns the time that a call needs. With less, its outcome could become unknown. */
   reserveMs(timeoutMs: number): number {
-    const { ms, share } = since(this.#quickAnswerAt) > RUSH_AFTER_MS ? RESERVE_IN_RUSH : RESERVE;
+    const isRush = this.isAnswered && this.#answeredAt - this.#calmAt > RUSH_AFTER_MS;
+    const { ms, share } = isRush ? RESERVE_IN_RUSH : RESERVE;
     return Math.min(ms, share * timeoutMs);
   }
 
@@ -116,7 +119,7 @@ export class Window {
     this.#measure(tookMs);
     const unqueuedMs = JITTER * this.#quickestMs;
     const isQuick = tookMs <= Math.min(unqueuedMs, QUICK_MS_MAX);
-    if (isQuick) this.#quickAnswerAt = performance.now();
+    if (isQuick || 3 * tookMs < RESERVE.ms) this.#calmAt = performance.now();
 
     if (tookMs > Math.max(unqueuedMs, SLOW_MS)) {
       this.#resize(-SHRINKAGE);
@@ -176,6 +179,7 @@ export class Window {
     for (const [place, wake] of this.#waiting) {
       if (this.#places.size >= this.#limit) return;
       this.#waiting.delete(place);
+      if (place.heldUntil < now) continue; // its deadline has passed
       place.heldUntil = now + OFFER_MS;
       this.#places.add(place);
       wake();

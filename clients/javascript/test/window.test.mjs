@@ -46,7 +46,7 @@ class Nodes {
     const fetch = (url, { signal }) =>
       new Promise((done, fail) => {
         signal.addEventListener("abort", fail);
-        this.#serve(new URL(url), signal).then(done);
+        this.#serve(new URL(url), signal).then(done, fail);
       });
     return new Client(urls, { fetch });
   }
@@ -68,11 +68,13 @@ class Nodes {
   /** Lets time pass until a promise has ended, and returns its value. */
   async until(promise) {
     let hasEnded = false;
-    Promise.allSettled([promise]).then(() => (hasEnded = true));
-    for (await new Promise(setImmediate); !hasEnded; await new Promise(setImmediate)) {
+    void Promise.allSettled([promise]).then(() => (hasEnded = true));
+    await new Promise(setImmediate);
+    while (!hasEnded) {
       assert.ok(this.now < 600_000, "a call never ends");
       this.now += STEP_MS;
       this.#timers.tick(STEP_MS);
+      await new Promise(setImmediate);
     }
     return promise;
   }
@@ -165,11 +167,11 @@ test("a settle does not wait behind new calls", async (t) => {
 test("all calls leave a frozen node after one second", async (t) => {
   const nodes = new Nodes(t);
   const client = nodes.client();
-  await nodes.count(begin(client, 300));
+  await nodes.count(begin(client, 1));
   nodes.respond = (url) => (url.startsWith(URLS[0]) ? undefined : granted());
   const frozenAt = nodes.now;
-  assert.deepEqual(await nodes.count(begin(client, 100)), { granted: 100 });
-  assert.ok(nodes.now - frozenAt < 1300);
+  assert.deepEqual(await nodes.count(begin(client, 100, { timeoutMs: 2000 })), { granted: 100 });
+  assert.ok(nodes.now - frozenAt < 1200);
 });
 
 test("a call that a proxy refuses as overloaded was not applied", async (t) => {
