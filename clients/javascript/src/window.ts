@@ -6,7 +6,7 @@
  * the order of its arrival, where giving up certainly means "not applied".
  *
  * Unlike a session of the Python client, HTTP does not say whether a node is busy. So the window
- * follows the delay. A *slow* answer shrinks it, and any other widens it. An answer is *quick* if it
+ * follows the delay. A *slow* answer shrinks it, and others widen it. An answer is *quick* if it
  * took about as long as the quickest one, and so has met no queue.
  *
  * Cloudflare Workers share one client between requests, and drop the promises and timers of a
@@ -23,6 +23,8 @@ const CALLS_MIN = 4;
 const CALLS_AT_FIRST = 16;
 // A node accepts 512 connections from all clients together.
 const CALLS_MAX = 128;
+// Once calls queue at the node, more of them would cost it connections, and gain nothing.
+const CALLS_MAX_IF_QUEUED = 32;
 // The places that a slow answer takes away, and that any other adds while calls wait.
 const SHRINKAGE = 0.5;
 const GROWTH = 0.25;
@@ -57,6 +59,8 @@ const SILENCE_MS = 2000;
 
 /** The right of one call to be in progress. */
 export interface Place {
+  /** When the call stopped waiting. */
+  givenAt: number;
   /** When the window forgets the place, whether its call waits or is in progress. */
   heldUntil: number;
 }
@@ -77,7 +81,7 @@ export class Window {
   /** Waits for a place, which you must pass to `leave`. Undefined: too little time is left. */
   async enter(deadline: number, timeoutMs: number): Promise<Place | undefined> {
     this.#lastArrivals = [...this.#lastArrivals, performance.now()].slice(-ARRIVALS_KEPT);
-    const place = { heldUntil: deadline };
+    const place = { givenAt: 0, heldUntil: deadline };
     const spareMs = () => deadline - performance.now() - this.reserveMs(timeoutMs);
     const turn = new Promise<void>((wake) => this.#waiting.set(place, wake));
     this.#admit();
@@ -121,10 +125,18 @@ export class Window {
     const isQuick = tookMs <= Math.min(unqueuedMs, QUICK_MS_MAX);
     if (isQuick || 3 * tookMs < RESERVE.ms) this.#calmAt = performance.now();
 
-    if (tookMs > Math.max(unqueuedMs, SLOW_MS)) {
+    const slowMs = Math.max(unqueuedMs, SLOW_MS);
+    // A busy node answers on its open connections, while new ones wait for seconds to be accepted.
+    // More places would only open more connections.
+    const [oldest] = this.#places;
+    const isCallLate = oldest !== undefined && since(oldest.givenAt) > slowMs;
+    const hasEnough = tookMs > unqueuedMs && this.#limit >= CALLS_MAX_IF_QUEUED;
+    if (tookMs > slowMs) {
       this.#resize(-SHRINKAGE);
-    } else if (this.#waiting.size) {
-      this.#resize(isQuick ? this.#growthAfterQuick(tookMs) : GROWTH);
+    } else if (this.#waiting.size && isQuick) {
+      this.#resize(this.#growthAfterQuick(tookMs));
+    } else if (this.#waiting.size && !isCallLate && !hasEnough) {
+      this.#resize(GROWTH);
     }
   }
 
@@ -180,6 +192,7 @@ export class Window {
       if (this.#places.size >= this.#limit) return;
       this.#waiting.delete(place);
       if (place.heldUntil < now) continue; // its deadline has passed
+      place.givenAt = now;
       place.heldUntil = now + OFFER_MS;
       this.#places.add(place);
       wake();

@@ -29,6 +29,7 @@ class Nodes {
   respond = granted;
   /** The URLs of those calls. */
   calls = [];
+  connections = 0;
   now = 0;
   #workEndsAt = 0;
   #idleConnections = { n1: 0, n2: 0, n3: 0 };
@@ -56,8 +57,12 @@ class Nodes {
     const isStatus = pathname === "/v1/status";
     if (!isStatus) this.calls.push(href);
     const response = isStatus ? answer({ ...STATUS, nodeId: host }) : this.respond(href);
-    if (this.#idleConnections[host]) this.#idleConnections[host]--;
-    else if (this.handshakes) await sleep(this.handshakes * this.roundTripMs);
+    if (this.#idleConnections[host]) {
+      this.#idleConnections[host]--;
+    } else {
+      this.connections++;
+      if (this.handshakes) await sleep(this.handshakes * this.roundTripMs);
+    }
     if (!response) return new Promise(() => {});
     this.#workEndsAt = Math.max(this.#workEndsAt, this.now) + this.workMs;
     await sleep(this.#workEndsAt - this.now + this.roundTripMs);
@@ -122,6 +127,23 @@ test("in a long rush, the nodes work at their capacity, and the excess is not se
   assert.deepEqual(Object.keys(others), ["Unavailable OVERLOADED"]);
   assert.ok(granted > 0.9 * (25_000 / nodes.workMs), `${granted} calls were granted`);
   assert.equal(nodes.calls.length, granted);
+});
+
+test("the window stops growing while a busy node accepts no connections", async (t) => {
+  const nodes = new Nodes(t);
+  const client = nodes.client(URLS[0]);
+  await nodes.count(begin(client, 2));
+  Object.assign(nodes, { roundTripMs: 100, handshakes: 40 });
+  const calls = begin(client, 1000);
+  await nodes.pass(3000);
+  assert.ok(nodes.connections < 24, `${nodes.connections} connections were opened`);
+  await nodes.count(calls);
+});
+
+test("calls that queue at a near node do not open many connections", async (t) => {
+  const nodes = Object.assign(new Nodes(t), { workMs: 3 });
+  assert.deepEqual(await nodes.count(begin(nodes.client(URLS[0]), 600)), { granted: 600 });
+  assert.ok(nodes.connections < 40, `${nodes.connections} connections were opened`);
 });
 
 test("a refused name counts as an answer, and widens the window", async (t) => {
