@@ -51,7 +51,8 @@ def with_missing_name(names: NameStore, site: Site, work: str) -> str:
     site.wait_for_comparison(names)
     site.run(f"INSERT INTO {t} (name) VALUES ('ann')")
     owner = held(names, t)["ann"]
-    site.agents[0].kill()
+    for agent in site.agents:
+        agent.kill()
     names.release(f"{t}:ann", owner)
     if work == "comparing":  # the feed lacks this position, so healing leaves all to a comparison
         site.root.execute("UPDATE namestore_data.progress SET position = position + 1000000")
@@ -108,7 +109,8 @@ def test_an_agent_registers_a_row_that_is_updated_all_the_time(
 def test_an_agent_that_waits_for_a_row_gives_way_to_a_migration(
     names: NameStore, new_site: Callable[..., Site], work: str
 ) -> None:
-    t = with_missing_name(names, site := new_site(), work)
+    """Both agents heal at once. If one ended the other's session, that would log a failure."""
+    t = with_missing_name(names, site := new_site(agents=2), work)
     migration = site.connect("postgres")
     # The two wait for each other. Only the agent shall end that, however slow the machine is.
     migration.execute("SET deadlock_timeout = '1min'")
@@ -121,4 +123,5 @@ def test_an_agent_that_waits_for_a_row_gives_way_to_a_migration(
     eventually(lambda: site.root.execute(waiting).fetchall(), "the agent waits for the row", 60)
     migration.execute(f"SET lock_timeout = '10s'; ALTER TABLE {t} ADD bio text; COMMIT")
     eventually(lambda: f"{t}:ann" in names, "the row has its name", 120)
-    assert "has failed" not in site.agents[0].log.read_text()
+    for agent in site.agents:
+        assert "has failed" not in agent.log.read_text()
