@@ -54,7 +54,8 @@ def running_nginx(
     for shown, used in replacements.items():
         configuration = configuration.replace(shown, used)
     own_files = "".join(f"{kind}_temp_path {kind};\n" for kind in _TEMPORARY_FILES)
-    # Without `user`, root's nginx can need the group nobody, which Debian lacks. Others ignore it.
+    # If root starts nginx without `user`, some builds look for the group nobody, which Debian
+    # lacks. If another user starts nginx, it ignores that line.
     (directory / "nginx.conf").write_text(
         "user root root;\n"
         "daemon off; master_process off; pid nginx.pid; error_log stderr;\n"
