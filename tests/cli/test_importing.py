@@ -226,3 +226,44 @@ def test_files_and_pipes_are_read_alike(run: Run, store: ObservedStore, tmp_path
     names.write_text(numbered(2))
     assert run("import", str(names)).exit_code == 0
     assert sorted(store.records) == numbered(2).split()
+
+
+# Each export of another program, and a part of the advice for it.
+FOREIGN = {
+    "apostrophes": ("username,owner\nann,1\n'bob,'2\n", "Remove the apostrophe"),
+    "an object as owner": ('{"name": "ann", "owner": {"$oid": "1"}}\n', "jq -c"),
+    "an array as name": ('{"name": "ann", "owner": 1}\n{"name": ["bob"]}\n', "jq -c"),
+    "an object in our export": ('{"create_revision": 1, "owner": {}}\n', "jq -c"),
+    "an array in many lines": ('\ufeff[\r\n"ann"\r\n]\r\n', "jq -rc"),
+    "an array of objects": ('[{"name": "ann"}]', "jq -rc"),
+    "an array of texts": ('[ "ann" ]\n', "jq -rc"),
+}
+ADOPTING = (("import", "-", "--prefix", "user:"), ("reconcile", "user:", "-", "--fix"))
+
+
+@pytest.mark.parametrize("command", ADOPTING, ids=("import", "reconcile"))
+@pytest.mark.parametrize("kind", FOREIGN)
+def test_an_export_that_needs_converting_is_refused(
+    run: Run, command: tuple[str, ...], kind: str
+) -> None:
+    text, advice = FOREIGN[kind]
+    result = run(*command, stdin=text)
+    assert (result.exit_code, advice in result.stderr) == (2, True)
+    assert not run("list").stdout
+
+
+@pytest.mark.parametrize("command", ADOPTING, ids=("import", "reconcile"))
+@pytest.mark.parametrize(
+    ("text", "options", "name"),
+    (
+        ("login,owner\n't Hart,1\n", (), "'t Hart"),
+        ("name,owner\n'ann,'1\n", (), "'ann"),
+        ("[bot]\n", ("--owner", "1"), "[bot]"),
+        ("[\n", ("--owner", "1", "--format", "names"), "["),
+    ),
+)
+def test_a_name_can_begin_with_an_apostrophe_or_a_bracket(
+    run: Run, command: tuple[str, ...], text: str, options: tuple[str, ...], name: str
+) -> None:
+    assert run(*command, *options, stdin=text).exit_code == 0
+    assert run("export").stdout == f"user:{name}\n"
