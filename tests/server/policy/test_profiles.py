@@ -478,3 +478,21 @@ def test_a_persian_non_joiner_is_removed_only_before_a_letter() -> None:
     """Without it, an alef and a following madda would become another letter."""
     assert plain_letters("\u0627\u200c\u0628") == "\u0627\u0628"
     assert plain_letters("\u0627\u200c\u0653") == "\u0627\u200c\u0653"
+
+
+@pytest.mark.parametrize(
+    ("domain", "finding"),
+    (
+        ("example.org ", "contains a space at position 12"),
+        ("my-B\u00fccher,org", "contains ',' at position 10"),
+        ("\u05d0\u3002\u2665", "contains U+2665 (BLACK HEART SUIT) at position 3"),
+        ("example..org", "is not a valid domain; write it like example.org"),
+        ("xn--a.org", "is not a valid domain; write it like example.org"),
+        ("", "there is nothing after the @"),
+    ),
+)
+def test_a_domain_is_refused_in_words_for_a_visitor(domain: str, finding: str) -> None:
+    with pytest.raises(InvalidName) as refused:
+        PLAIN(f"ann@{domain}")
+    assert finding in refused.value.message
+    assert refused.value.metadata["rule"] == "EMAIL_DOMAIN"
