@@ -1,4 +1,4 @@
-"""Makes SIGTERM end each service within seconds.
+"""Makes SIGTERM end each service within seconds, and Ctrl-C end a command that is starting.
 
 Every service is safe to kill at any time. So a service that is still starting exits at once, and a
 service that waits for a database or a node gets only a few seconds to finish its work.
@@ -12,11 +12,12 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 # Less than the 10 seconds after which Docker kills a container.
 STOP_SECONDS_MAX = 8.0
 _TERMINATED = 128 + signal.SIGTERM
+_INTERRUPTED = 128 + signal.SIGINT
 
 
 def exit_on_sigterm() -> None:
@@ -27,6 +28,29 @@ def exit_on_sigterm() -> None:
     """
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(_TERMINATED))
+
+
+@contextmanager
+def exiting_on_interrupt() -> Iterator[None]:
+    """Makes Ctrl-C end the process at once during a block of imports. For the main thread.
+
+    Catching `KeyboardInterrupt` would not be enough. A compiled module can turn it into an
+    `ImportError`, and if it arises in a callback of importlib, Python prints it and goes on.
+    """
+    if signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield  # a shell starts its background jobs with this signal ignored
+        return
+
+    def end(*_: object) -> None:
+        with suppress(OSError):
+            os.write(2, b"interrupted\n")
+        os._exit(_INTERRUPTED)
+
+    signal.signal(signal.SIGINT, end)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def exit_soon() -> threading.Timer:
