@@ -4,7 +4,9 @@ An application that only registers and looks up names needs none of them. The ty
 are provisional: a minor release may change them; see docs/public-api.md.
 """
 
-from namestore.client.databases import (
+from namestore.client.sync_client import Backup, ClusterCalls, DatabaseCalls
+from namestore.client.transport.score import Score, Weights
+from namestore.client.values.databases import (
     ChangedRow,
     Comparison,
     Database,
@@ -13,9 +15,7 @@ from namestore.client.databases import (
     DatabaseReset,
     Sighting,
 )
-from namestore.client.score import Score, Weights
-from namestore.client.sync_client import Backup, ClusterCalls, DatabaseCalls
-from namestore.client.values import (
+from namestore.client.values.names import (
     Adoption,
     Closure,
     EndpointStatus,

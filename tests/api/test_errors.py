@@ -16,7 +16,7 @@ from namestore.api.errors import (
     rich_status,
     status_code,
 )
-from namestore.client.connection import failure_from
+from namestore.client.transport.http2 import failure_from
 from namestore.server.core import errors as node_errors
 from namestore.v1 import registry_pb2 as pb
 from namestore.v1 import session_pb2

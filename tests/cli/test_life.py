@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore.client.values import Ending, Holding, NameHistory
+from namestore.client.values.names import Ending, Holding, NameHistory
 from namestore.errors import Unreachable
 from namestore.policy import PRESETS, HoldBack, Policy, Profile
 from tests.cli.conftest import Run

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from namestore.client.endpoints import Endpoints, parse_endpoints
+from namestore.client.transport.endpoints import Endpoints, parse_endpoints
 from namestore.errors import ConfigError
 from namestore.v1.cluster_pb2 import StatusResponse
 from tests.support.scripted_nodes import FirstOf

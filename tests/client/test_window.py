@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from namestore.client.window import Window
+from namestore.client.transport.window import Window
 
 CAPACITY = 1000  # names per second
 

@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, Self
 
 from namestore import NameStore
-from namestore.client.values import NameRecord, RegisterResult
+from namestore.client.values.names import NameRecord, RegisterResult
 from namestore.errors import NameNotFound, NotOwner, OutcomeUnknown, Unavailable
 from tests.support.eventually import eventually
 from tests.support.history import Ask, Call, History, Said

@@ -11,7 +11,7 @@ import pytest
 
 from namestore import NameStore
 from namestore.client.backlog import Backlog
-from namestore.client.channel import Channel
+from namestore.client.transport.channel import Channel
 
 
 class LateSettles:

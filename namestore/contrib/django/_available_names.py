@@ -9,7 +9,7 @@ from django.db import models, router
 from django.utils.text import slugify
 
 from namestore.api.limits import TYPED_CHARS_MAX
-from namestore.client.values import CheckResult
+from namestore.client.values.names import CheckResult
 from namestore.contrib._claims._rows import is_storable
 from namestore.contrib.django._lookups import name_field
 from namestore.contrib.django._suggestions import available, numbered, suggestions

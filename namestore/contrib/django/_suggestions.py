@@ -9,7 +9,7 @@ from django.db import models
 
 from namestore.client.slugs import whole_letters
 from namestore.client.suggestions import alternatives
-from namestore.client.values import CheckResult, Refusal
+from namestore.client.values.names import CheckResult, Refusal
 from namestore.contrib.django.fields import UniqueNameField
 from namestore.policy import PolicyReason
 

@@ -46,7 +46,7 @@ from namestore._platform.libpq import Host
 from namestore.aio import NameStore
 from namestore.api.identities import database_in
 from namestore.api.limits import BATCH_REQUESTS_MAX, DESCRIPTION_CHARS_MAX, SIGHTINGS_MAX
-from namestore.client.databases import Database as Record
+from namestore.client.values.databases import Database as Record
 from namestore.contrib._claims._table import COMMIT_SYNCHRONOUSLY
 from namestore.contrib.protect import replication, schema
 from namestore.contrib.protect.calls import CLAIM_ID

@@ -22,7 +22,7 @@ from django.test import RequestFactory, override_settings
 from django.utils.module_loading import import_string
 
 from namestore import PRESETS, Refusal
-from namestore.client.channel import Channel
+from namestore.client.transport.channel import Channel
 from namestore.contrib._claims._options import current_options
 from namestore.contrib.django import bypass, get_by_name, name_options
 from namestore.contrib.django.fields import PartialUniqueConstraint

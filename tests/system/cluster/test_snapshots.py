@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from namestore import NameStore
-from namestore.client.values import NewName
+from namestore.client.values.names import NewName
 from namestore.localcluster import LocalCluster
 from tests.support.callers import Caller
 from tests.support.cluster import SERVE_SECONDS, finish, role_ids, running_cluster

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from namestore import NameStore, embedded
 from namestore.cli.main import cli
-from namestore.client.values import Refusal
+from namestore.client.values.names import Refusal
 from namestore.policy import HoldBack, Policy
 from namestore.server.backup.archive import Archive
 from namestore.server.backup.objects import ObjectStore

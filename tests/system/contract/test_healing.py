@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from namestore import NameStore, errors
-from namestore.client import connection
+from namestore.client.transport import http2
 from tests.support.programs import run_python
 from tests.support.proxy import Proxy
 from tests.support.served_node import ServedNode, served_node
@@ -48,8 +48,8 @@ def resolve(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that loses its patience with connections ten times as soon."""
     for name in ("CONNECT", "PING", "_PONG", "_LOOK"):
-        seconds = getattr(connection, f"{name}_SECONDS")
-        monkeypatch.setattr(connection, f"{name}_SECONDS", seconds / 10)
+        seconds = getattr(http2, f"{name}_SECONDS")
+        monkeypatch.setattr(http2, f"{name}_SECONDS", seconds / 10)
 
 
 @pytest.mark.full

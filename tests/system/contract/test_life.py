@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from namestore import aio, embedded, errors
-from namestore.client.values import ConflictKind, Ending, NewName, Refusal
+from namestore.client.values.names import ConflictKind, Ending, NewName, Refusal
 from namestore.policy import HoldBack, Policy, Profile
 from tests.support.running_node import RunningNode, start
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from namestore import NameStore
-from namestore.client.values import ConflictKind, NewName, Refusal
+from namestore.client.values.names import ConflictKind, NewName, Refusal
 from namestore.errors import NotOwner
 from namestore.policy import policy_from
 from tests.support.served_node import registry

@@ -20,8 +20,9 @@ import grpc
 import pytest
 
 from namestore import NameStore, aio, embedded, errors
-from namestore.client import connection, streams
+from namestore.client import streams
 from namestore.client.sync_client import Feed
+from namestore.client.transport import http2
 from namestore.server.grpc import servicers
 from namestore.v1 import registry_pb2 as pb
 from namestore.v1.registry_pb2_grpc import NameRegistryStub
@@ -224,7 +225,7 @@ def test_a_watcher_that_does_not_read_is_disconnected_and_can_resume(
     monkeypatch.setattr(servicers, "STALLED_S_MAX", 0.3)
     monkeypatch.setattr(servicers, "READ_BYTES_PER_S_MIN", inf)
     monkeypatch.setattr(servicers, "_STATUS_S_MAX", WAIT)
-    monkeypatch.setattr(connection, "_STREAM_BYTES", 70_000)
+    monkeypatch.setattr(http2, "_STREAM_BYTES", 70_000)
     monkeypatch.setattr(streams, "_MESSAGES_AHEAD_MAX", 4)
     with NameStore(node.endpoint, timeout=WAIT) as store, store.watch() as feed:
         names = [f"user:{number}" for number in range(3000)]

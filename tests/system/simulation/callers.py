@@ -16,7 +16,13 @@ from random import Random
 from typing import Any
 
 from namestore.client.async_client import NameStore, member_ids, part_request_id
-from namestore.client.values import Granted, LookupResult, NameRecord, NotGranted, RegisterResult
+from namestore.client.values.names import (
+    Granted,
+    LookupResult,
+    NameRecord,
+    NotGranted,
+    RegisterResult,
+)
 from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
 from tests.support.history import Ask, Operation, Said
 from tests.system.simulation.lines import Lines, SimNetwork

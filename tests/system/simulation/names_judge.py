@@ -14,7 +14,7 @@ from itertools import product
 from math import inf
 from typing import Any
 
-from namestore.client.values import NameEvent
+from namestore.client.values.names import NameEvent
 from namestore.errors import ChangeUnderWay, NamestoreError, PermissionDenied
 from namestore.policy import Profile
 from namestore.server.core import queries

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from namestore.api import methods
 from namestore.api.methods import Method
-from namestore.client.values import LookupResult, NameRecord, RegisterResult
+from namestore.client.values.names import LookupResult, NameRecord, RegisterResult
 from namestore.errors import (
     NameNotFound,
     NamestoreError,

@@ -21,8 +21,15 @@ from weakref import WeakKeyDictionary
 from namestore.api import tracing
 from namestore.api.limits import SMALL_CALL_NAMES_MAX
 from namestore.api.methods import LOOKUP, STATUS, Method
-from namestore.client.batcher import Batcher, Timing
-from namestore.client.connection import (
+from namestore.client.transport.batcher import Batcher, Timing
+from namestore.client.transport.endpoints import Endpoints
+from namestore.client.transport.freshness import (
+    SeenRevision,
+    follows_seen,
+    revision_of,
+    with_min_revision,
+)
+from namestore.client.transport.http2 import (
     CONNECT_SECONDS,
     Failure,
     GrpcConnection,
@@ -31,10 +38,8 @@ from namestore.client.connection import (
     Silence,
     unary,
 )
-from namestore.client.endpoints import Endpoints
-from namestore.client.freshness import SeenRevision, follows_seen, revision_of, with_min_revision
-from namestore.client.retry import Attempts, blames_endpoint, patience_in_rush
-from namestore.client.score import Score
+from namestore.client.transport.retry import Attempts, blames_endpoint, patience_in_rush
+from namestore.client.transport.score import Score
 from namestore.errors import (
     ClientMisuse,
     ConfigError,

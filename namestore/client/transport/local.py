@@ -18,8 +18,8 @@ from typing import Any, Protocol
 from google.protobuf.message import Message
 
 from namestore.api.methods import SESSION, Method
-from namestore.client.connection import Failure, NoAnswer, Receiver, Silence
 from namestore.client.portal import portal
+from namestore.client.transport.http2 import Failure, NoAnswer, Receiver, Silence
 from namestore.errors import ClientMisuse, NamestoreError
 from namestore.v1 import session_pb2
 

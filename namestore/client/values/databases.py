@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any
 
 from namestore.api.limits import EXAMPLES_MAX
-from namestore.client.values import time_from, value
+from namestore.client.values.names import time_from, value
 from namestore.v1 import databases_pb2
 
 

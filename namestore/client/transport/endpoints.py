@@ -18,7 +18,13 @@ from math import inf
 from random import Random
 
 from namestore._platform.passwords import without_passwords
-from namestore.client.score import DEFAULT_WEIGHTS, Measurements, Score, Weights, close_to_best
+from namestore.client.transport.score import (
+    DEFAULT_WEIGHTS,
+    Measurements,
+    Score,
+    Weights,
+    close_to_best,
+)
 from namestore.errors import ConfigError
 from namestore.v1.cluster_pb2 import StatusResponse
 

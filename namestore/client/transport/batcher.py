@@ -33,22 +33,23 @@ from google.protobuf.message import Message
 from namestore.api.columns import ttl_fields
 from namestore.api.errors import error_from_call_error
 from namestore.api.methods import SESSION, SETTLE, Method
-from namestore.client.connection import (
-    Failure,
-    GrpcCall,
-    GrpcConnection,
-    NoAnswer,
-    Silence,
-)
-from namestore.client.freshness import (
+from namestore.client.transport.freshness import (
     SeenRevision,
     bounds_of,
     follows_seen,
     is_stale,
     with_min_revision,
 )
-from namestore.client.retry import blames_endpoint, patience_in_rush, reserve_of
-from namestore.client.values import (
+from namestore.client.transport.http2 import (
+    Failure,
+    GrpcCall,
+    GrpcConnection,
+    NoAnswer,
+    Silence,
+)
+from namestore.client.transport.retry import blames_endpoint, patience_in_rush, reserve_of
+from namestore.client.transport.window import Window
+from namestore.client.values.names import (
     LookupResult,
     NameRecord,
     granted_from,
@@ -57,7 +58,6 @@ from namestore.client.values import (
     time_from_ms,
     value,
 )
-from namestore.client.window import Window
 from namestore.errors import AccessDenied, OutcomeUnknown, Overloaded, Unavailable
 from namestore.v1 import registry_pb2 as pb
 from namestore.v1 import session_pb2
