@@ -6,17 +6,7 @@ are provisional: a minor release may change them; see docs/public-api.md.
 
 from namestore.client.sync_client import Backup, ClusterCalls, DatabaseCalls
 from namestore.client.transport.score import Score, Weights
-from namestore.client.values.databases import (
-    ChangedRow,
-    Comparison,
-    Database,
-    DatabaseChanges,
-    DatabaseNamespace,
-    DatabaseReset,
-    Sighting,
-)
-from namestore.client.values.names import (
-    Adoption,
+from namestore.client.values.cluster import (
     Closure,
     EndpointStatus,
     MemberState,
@@ -25,6 +15,16 @@ from namestore.client.values.names import (
     PeerState,
     PostgresStatus,
     RaftStatus,
+)
+from namestore.client.values.databases import (
+    Adoption,
+    ChangedRow,
+    Comparison,
+    Database,
+    DatabaseChanges,
+    DatabaseNamespace,
+    DatabaseReset,
+    Sighting,
 )
 
 __all__ = [

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from namestore.client.values.names import NodeRole
+from namestore.client.values.cluster import NodeRole
 from tests.cli.conftest import Run
 from tests.support.observed_store import ObservedStore, status_of
 

@@ -17,9 +17,10 @@ import pytest
 
 from namestore import NameStore, errors
 from namestore.client import sync_client
-from namestore.client.transport.http2 import Silence
+from namestore.client.transport.interfaces import Silence
+from namestore.client.values.claims import RequestedClaim
+from namestore.client.values.cluster import MemberState
 from namestore.client.values.databases import Comparison
-from namestore.client.values.names import MemberState, RequestedClaim
 from namestore.policy import PRESETS
 from namestore.v1 import registry_pb2 as pb
 from tests.support.scripted_nodes import Scene, taken

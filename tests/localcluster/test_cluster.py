@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from namestore.client.values.names import NodeStatus, status_from
+from namestore.client.values.cluster import NodeStatus, status_from
 from namestore.localcluster import LocalCluster, LocalClusterError
 from namestore.localcluster._cli import node_rows
 from namestore.v1 import cluster_pb2

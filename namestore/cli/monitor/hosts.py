@@ -19,7 +19,7 @@ from pathlib import Path
 from namestore._platform import unix  # noqa: F401  # for process groups
 from namestore.api.addresses import is_address
 from namestore.cli.monitor.plan import Host
-from namestore.client.values.names import MemberState
+from namestore.client.values.cluster import MemberState
 from namestore.errors import NamestoreError
 from namestore.server.config import unusable_node_id
 

@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 
 from namestore.api.addresses import split_address
-from namestore.client.values.names import MemberState
+from namestore.client.values.cluster import MemberState
 from namestore.errors import ConfigError
 
 # The description of each metric, by its name. Those that end in _total are counters.

@@ -23,7 +23,7 @@ from namestore.cli.monitor.metrics import Figures, serving
 from namestore.cli.monitor.plan import Action, Host, ObservedCluster, Planner, Verb, leader_in
 from namestore.cli.monitor.settings import MonitorSettings
 from namestore.client.transport.endpoints import parse_endpoints
-from namestore.client.values.names import EndpointStatus, MemberState, NodeStatus
+from namestore.client.values.cluster import EndpointStatus, MemberState, NodeStatus
 from namestore.errors import NamestoreError
 
 LOOK_EVERY_S = 2.0

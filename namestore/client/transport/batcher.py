@@ -40,7 +40,7 @@ from namestore.client.transport.freshness import (
     is_stale,
     with_min_revision,
 )
-from namestore.client.transport.http2 import (
+from namestore.client.transport.interfaces import (
     Failure,
     GrpcCall,
     GrpcConnection,
@@ -49,14 +49,13 @@ from namestore.client.transport.http2 import (
 )
 from namestore.client.transport.retry import blames_endpoint, patience_in_rush, reserve_of
 from namestore.client.transport.window import Window
+from namestore.client.values.conversion import time_from_ms, value
 from namestore.client.values.names import (
     LookupResult,
     NameRecord,
     granted_from,
     lookup_result_from,
     register_result_from,
-    time_from_ms,
-    value,
 )
 from namestore.errors import AccessDenied, OutcomeUnknown, Overloaded, Unavailable
 from namestore.v1 import registry_pb2 as pb

@@ -29,7 +29,7 @@ from namestore.client.transport.freshness import (
     revision_of,
     with_min_revision,
 )
-from namestore.client.transport.http2 import (
+from namestore.client.transport.interfaces import (
     CONNECT_SECONDS,
     Failure,
     GrpcConnection,

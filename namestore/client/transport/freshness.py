@@ -10,7 +10,7 @@ import logging
 from copy import copy
 from typing import Any
 
-from namestore.client.transport.http2 import Failure
+from namestore.client.transport.interfaces import Failure
 from namestore.errors import InvalidRequest
 from namestore.v1 import registry_pb2 as pb
 from namestore.v1.cluster_pb2 import StatusResponse

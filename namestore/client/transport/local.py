@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 
 from namestore.api.methods import SESSION, Method
 from namestore.client.portal import portal
-from namestore.client.transport.http2 import Failure, NoAnswer, Receiver, Silence
+from namestore.client.transport.interfaces import Failure, NoAnswer, Receiver, Silence
 from namestore.errors import ClientMisuse, NamestoreError
 from namestore.v1 import session_pb2
 

@@ -14,7 +14,7 @@ from collections import Counter
 from random import Random
 
 from namestore.api.methods import Method
-from namestore.client.transport.http2 import Failure, NoAnswer, Silence
+from namestore.client.transport.interfaces import Failure, NoAnswer, Silence
 from namestore.errors import (
     ChangeUnderWay,
     NamestoreError,

@@ -6,8 +6,13 @@ from datetime import datetime
 from typing import Any
 
 from namestore.api.limits import EXAMPLES_MAX
-from namestore.client.values.names import time_from, value
-from namestore.v1 import databases_pb2
+from namestore.api.refusals import Refusal
+from namestore.client.values.conversion import known_member, time_from, value
+from namestore.client.values.names import NameRecord, record_from
+from namestore.v1 import (
+    databases_pb2,
+    records_pb2,
+)
 
 
 @value
@@ -224,4 +229,51 @@ def with_page(total: DatabaseReset, page: databases_pb2.ResetDatabaseResponse) -
         total.held_back + page.held_back,
         total.claims + page.claims,
         (*total.examples, *page.examples)[:EXAMPLES_MAX],
+    )
+
+
+@value
+class Adoption:
+    """What `names.databases.adopt` has done for one row.
+
+    Attributes:
+        outcome: "present": the owner holds the name already. "registered": the name was free.
+            "adopted": it is registered in spite of `refusal`. "shared": the row is recorded beside
+            another holder. "refused": the caller needs the right `override`. "invalid": no registry
+            can store the name or the owner. "pending": the name is being changed; try again.
+        name: The stored form of the name. Empty if it is invalid.
+        other: The name or the reserved word that conflicts with it; may be empty.
+        record: The record that conflicts with it. For "present", its own record if that names
+            another database, or is pending or reserved.
+        refusal: The `Refusal` that a new row would get, in lower case; may be empty.
+        detail: The reason in one sentence; may be empty.
+        keys: In a dry run: opaque keys. Two names conflict if they have one in common.
+        room: In a dry run: how many more names the owner could get before the call. None: any.
+    """
+
+    outcome: str
+    name: str
+    other: str = ""
+    record: NameRecord | None = None
+    refusal: str = ""
+    detail: str = ""
+    keys: tuple[str, ...] = ()
+    room: int | None = None
+
+
+_ADOPTIONS = {number: name.lower() for name, number in databases_pb2.AdoptResponse.Outcome.items()}
+
+
+def adoption_from(message: databases_pb2.AdoptResponse.Adoption) -> Adoption:
+    """Converts the answer for one row."""
+    refusal = message.refusal
+    return Adoption(
+        _ADOPTIONS.get(message.outcome, "refused"),
+        message.name,
+        message.other,
+        record_from(message.record) if message.HasField("record") else None,
+        known_member(records_pb2.Refusal, refusal, Refusal.OTHER).lower() if refusal else "",
+        message.detail,
+        tuple(message.keys),
+        message.room if message.HasField("room") else None,
     )

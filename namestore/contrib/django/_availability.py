@@ -11,7 +11,8 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import NamedTuple
 
-from namestore.client.values.names import CheckResult, Refusal
+from namestore.api.refusals import Refusal
+from namestore.client.values.names import CheckResult
 from namestore.contrib._claims._options import current_options
 from namestore.contrib.django._connections import ClaimingConnection, client, database_names
 

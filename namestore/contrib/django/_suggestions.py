@@ -7,9 +7,10 @@ from random import Random
 
 from django.db import models
 
+from namestore.api.refusals import Refusal
 from namestore.client.slugs import whole_letters
 from namestore.client.suggestions import alternatives
-from namestore.client.values.names import CheckResult, Refusal
+from namestore.client.values.names import CheckResult
 from namestore.contrib.django.fields import UniqueNameField
 from namestore.policy import PolicyReason
 

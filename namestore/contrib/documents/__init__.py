@@ -17,8 +17,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from namestore import aio
+from namestore.client.arguments import Seconds, seconds_of
 from namestore.client.sync_client import NameStore
-from namestore.client.values.names import Seconds, seconds_of
 from namestore.contrib._claims import Swept, name_options
 from namestore.contrib.documents._collection import NamedCollection
 from namestore.contrib.documents._errors import (

@@ -15,7 +15,7 @@ from namestore.cli.monitor import hosts
 from namestore.cli.monitor.hosts import HostsCommand, HostsFailed
 from namestore.cli.monitor.plan import Host
 from namestore.cli.monitor.settings import Replicas, load
-from namestore.client.values.names import MemberState
+from namestore.client.values.cluster import MemberState
 from namestore.errors import ConfigError
 from namestore.localcluster import LocalCluster
 

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from namestore.client.values.names import EndpointStatus, MemberState, NodeRole, PeerState
+from namestore.client.values.cluster import EndpointStatus, MemberState, NodeRole, PeerState
 from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown, Unavailable
 from namestore.server.config import ClusterConfig, NodeConfig, dev_config
 from namestore.server.core.errors import MemberRemoved

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore.client.values.names import NodeRole
+from namestore.client.values.cluster import NodeRole
 from namestore.localcluster import LocalCluster
 from namestore.localcluster._process import SERVER_COMMAND
 from tests.support.cluster import SERVE_SECONDS, environment_of, logs_of_failures

@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from namestore import NameStore, embedded
+from namestore.api.refusals import Refusal
 from namestore.cli.main import cli
-from namestore.client.values.names import Refusal
 from namestore.policy import HoldBack, Policy
 from namestore.server.backup.archive import Archive
 from namestore.server.backup.objects import ObjectStore

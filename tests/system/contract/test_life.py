@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from namestore import aio, embedded, errors
-from namestore.client.values.names import ConflictKind, Ending, NewName, Refusal
+from namestore.api.refusals import Refusal
+from namestore.client.values.names import Ending, NewName
+from namestore.client.values.namespaces import ConflictKind
 from namestore.policy import HoldBack, Policy, Profile
 from tests.support.running_node import RunningNode, start
 

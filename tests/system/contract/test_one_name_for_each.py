@@ -7,7 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from namestore import NameStore
-from namestore.client.values.names import ConflictKind, NewName, Refusal
+from namestore.api.refusals import Refusal
+from namestore.client.values.names import NewName
+from namestore.client.values.namespaces import ConflictKind
 from namestore.errors import NotOwner
 from namestore.policy import policy_from
 from tests.support.served_node import registry

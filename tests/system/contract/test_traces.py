@@ -18,7 +18,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from namestore import NameStore, aio
-from namestore.client.transport.http2 import Silence
+from namestore.client.transport.interfaces import Silence
 from namestore.localcluster._process import free_ports
 from namestore.server.config import NodeConfig
 from tests.support.scripted_nodes import Scene

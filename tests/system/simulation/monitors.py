@@ -16,7 +16,7 @@ from typing import Any
 from namestore.cli.monitor.hosts import HostsFailed
 from namestore.cli.monitor.plan import Action, Host, ObservedCluster, Planner, Verb, leader_in
 from namestore.cli.monitor.settings import MonitorSettings, Replicas
-from namestore.client.values.names import NodeStatus, status_from
+from namestore.client.values.cluster import NodeStatus, status_from
 from namestore.errors import InvalidRequest, NamestoreError, OutcomeUnknown
 from namestore.server.config import seat_of
 from namestore.server.engines.interface import MemberInfo

@@ -16,7 +16,7 @@ from typing import Any, Self
 
 from namestore import NameStore
 from namestore.certificates import make_authority
-from namestore.client.values.names import NodeRole
+from namestore.client.values.cluster import NodeRole
 from namestore.localcluster import LocalCluster, LocalClusterError
 from namestore.localcluster._files import TLS, render_config
 from namestore.localcluster._process import NodeProcess
