@@ -4,7 +4,8 @@ An application that only registers and looks up names needs none of them. The ty
 are provisional: a minor release may change them; see docs/public-api.md.
 """
 
-from namestore.client.sync_client import Backup, ClusterCalls, DatabaseCalls
+from namestore.client.blocking import Backup
+from namestore.client.sync_client import ClusterCalls, DatabaseCalls
 from namestore.client.transport.score import Score, Weights
 from namestore.client.values.cluster import (
     Closure,

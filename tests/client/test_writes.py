@@ -15,8 +15,9 @@ from unittest.mock import patch
 
 import pytest
 
-from namestore import NameStore, errors
-from namestore.client import sync_client
+from namestore import ClaimCalls, NameStore, errors
+from namestore.admin import ClusterCalls, DatabaseCalls
+from namestore.client.portal import portal
 from namestore.client.transport.interfaces import Silence
 from namestore.client.values.claims import RequestedClaim
 from namestore.client.values.cluster import MemberState
@@ -27,9 +28,9 @@ from tests.support.scripted_nodes import Scene, taken
 
 GROUPS = {
     "": NameStore,
-    "claims.": sync_client.ClaimCalls,
-    "cluster.": sync_client.ClusterCalls,
-    "databases.": sync_client.DatabaseCalls,
+    "claims.": ClaimCalls,
+    "cluster.": ClusterCalls,
+    "databases.": DatabaseCalls,
 }
 NOT_WRITES = {
     *("check", "check_many", "suggest", "lookup", "lookup_many", "resolve", "contains", "history"),
@@ -168,7 +169,7 @@ def call(scene: Scene, method: str, arguments: Mapping[str, Any]) -> None:
     def run(function: Any, /, *by_place: Any, **by_name: Any) -> Any:
         return scene.run(function(*by_place, **by_name))
 
-    with patch.object(sync_client, "_run", run):
+    with patch.object(portal(), "run", run):
         attrgetter(method)(NameStore._wrapping(scene.names))(**arguments)
 
 

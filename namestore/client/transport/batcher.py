@@ -33,6 +33,7 @@ from google.protobuf.message import Message
 from namestore.api.columns import ttl_fields
 from namestore.api.errors import error_from_call_error
 from namestore.api.methods import SESSION, SETTLE, Method
+from namestore.client.arguments import PERMANENT
 from namestore.client.transport.freshness import (
     SeenRevision,
     bounds_of,
@@ -88,8 +89,6 @@ _BUSY_SECONDS = 10.0
 _BUSY_SECONDS_IDLE = 2.0
 # The two ends of a queue.
 _OLDEST, _NEWEST = 0, -1
-
-PERMANENT = -1
 # Stands in for a call that has ended, or to which the answer does not fit.
 _NOT_A_REGISTER = "", "", b"", b""
 

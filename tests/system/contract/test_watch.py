@@ -21,7 +21,7 @@ import pytest
 
 from namestore import NameStore, aio, embedded, errors
 from namestore.client import streams
-from namestore.client.sync_client import Feed
+from namestore.client.blocking import Feed
 from namestore.client.transport import http2
 from namestore.server.grpc import servicers
 from namestore.v1 import registry_pb2 as pb
