@@ -53,7 +53,7 @@ def late_settles(*clients: Any) -> Iterator[LateSettles]:
         patch.setattr(Channel, "call", recorded)
         for each in clients:
             own = each._names if isinstance(each, NameStore) else each
-            patch.setattr(own, "_waits_for_settle", False)
+            patch.setattr(own._dispatcher, "waits_for_settle", False)
         try:
             yield late
         finally:

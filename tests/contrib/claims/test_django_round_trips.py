@@ -135,7 +135,7 @@ def test_the_registry_for_tests_and_one_setting_wait_for_the_settle() -> None:
     for waits in (False, True):
         given = {"ENDPOINTS": "127.0.0.1:1", "DATABASE": "eu", "WAIT_FOR_SETTLE": waits}
         with override_settings(NAMESTORE=given):
-            assert _real_client()._names._waits_for_settle is waits
+            assert _real_client()._names._dispatcher.waits_for_settle is waits
 
 
 def test_a_deletion_before_the_settle_frees_the_names(

@@ -16,6 +16,7 @@ from random import Random
 from typing import Any
 
 from namestore.client.async_client import NameStore, member_ids, part_request_id
+from namestore.client.dispatcher import Dispatcher
 from namestore.client.values.names import (
     Granted,
     LookupResult,
@@ -187,7 +188,7 @@ def clients_forgotten() -> Iterator[None]:
         yield
     finally:
         for client in _clients:
-            client.names._channels.clear()
+            client.names._dispatcher._channels.clear()
         _clients.clear()
 
 
@@ -273,7 +274,7 @@ def client_of(
     return Client(
         world,
         SimNetwork(lines, name),
-        lambda network: kind._over(network, endpoints, timeout, rng),
+        lambda network: kind._over(Dispatcher(endpoints, network, timeout, random=rng)),
     )
 
 
