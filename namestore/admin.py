@@ -5,7 +5,8 @@ are provisional: a minor release may change them; see docs/public-api.md.
 """
 
 from namestore.client.blocking import Backup
-from namestore.client.sync_client import ClusterCalls, DatabaseCalls
+from namestore.client.cluster import ClusterCalls
+from namestore.client.databases import DatabaseCalls
 from namestore.client.transport.score import Score, Weights
 from namestore.client.values.cluster import (
     Closure,

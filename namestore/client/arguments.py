@@ -6,12 +6,12 @@ These checks only refuse what cannot be sent. The server checks names, and appli
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from math import ceil
 from typing import Any, Literal, TypeAlias, TypeVar, cast
 
-from namestore.api.limits import BATCH_REQUESTS_MAX, REQUEST_ID_BYTES_MAX, SLUGS_MAX
+from namestore.api.limits import REQUEST_ID_BYTES_MAX, SLUGS_MAX
 from namestore.api.request_ids import draw_request_id
 from namestore.errors import (
     InvalidName,
@@ -72,11 +72,6 @@ def candidates_of(names: Iterable[str], field: str = "names") -> list[str]:
             field=field,
         )
     return several(names, field)
-
-
-def batches(items: Sequence[_T], size: int = BATCH_REQUESTS_MAX) -> Iterator[Sequence[_T]]:
-    """Splits items into parts of at most `size`: by default, as many as one call can have."""
-    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def checked_name(name: object) -> str:

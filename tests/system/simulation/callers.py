@@ -15,7 +15,8 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from namestore.client.async_client import NameStore, member_ids, part_request_id
+from namestore.client.async_client import NameStore
+from namestore.client.batches import member_ids, part_request_id
 from namestore.client.dispatcher import Dispatcher
 from namestore.client.values.names import (
     Granted,
