@@ -22,7 +22,7 @@ from namestore.server.config import ClusterConfig, RaftConfig
 from namestore.server.core import backup
 from namestore.server.core.commands import encode_command
 from namestore.server.core.values import StateMeta
-from namestore.server.engines.raft.node import open_engine
+from namestore.server.engines.raft.engine import open_engine
 from namestore.server.main import serve
 from namestore.server.recovery.recover import recover_alone
 from namestore.server.recovery.restore import BackupCheck, restore

@@ -13,7 +13,7 @@ from namestore.errors import ConfigError, NoQuorum, OutcomeUnknown, Unavailable
 from namestore.server.config import ClusterConfig, NodeConfig, dev_config
 from namestore.server.core.errors import MemberRemoved
 from namestore.server.engines.interface import Role
-from namestore.server.engines.raft.node import open_engine
+from namestore.server.engines.raft.engine import open_engine
 from namestore.server.recovery import peers as peers_module
 from namestore.server.recovery import rejoin
 from namestore.server.storage.data_dir import KnownMember, note_members, wipe

@@ -18,6 +18,7 @@ from namestore.errors import NamestoreError, OutcomeUnknown, Unavailable
 from namestore.server.core.errors import DiskDamaged, DiskFailed
 from namestore.server.engines.raft import node
 from namestore.server.engines.raft.admin import AdminRequest, Transfer
+from namestore.server.engines.raft.engine import greeting
 from namestore.server.engines.raft.membership import Member, Membership
 from namestore.server.engines.raft.messages import Hello, Message, VoteResult, encode
 from namestore.server.engines.raft.raft import Raft
@@ -135,7 +136,7 @@ class Machine:
             raise Killed
 
     def hello(self) -> Hello:
-        return node.greeting(self.engine, "sim", self.address)
+        return greeting(self.engine, "sim", self.address)
 
     def accepts(self, peer: Machine) -> bool:
         hello = peer.hello()

@@ -24,9 +24,10 @@ from namestore.server.core.commands import encode_command
 from namestore.server.core.keys import name_key
 from namestore.server.core.values import Decision, Verdict, decode_record
 from namestore.server.engines.raft.admin import Add, AdminRequest
+from namestore.server.engines.raft.engine import greeting
 from namestore.server.engines.raft.membership import Member, Membership
 from namestore.server.engines.raft.messages import Hello, encode
-from namestore.server.engines.raft.node import RaftNode, greeting
+from namestore.server.engines.raft.node import RaftNode
 from namestore.server.engines.raft.proposals import Proposal
 from namestore.server.engines.raft.raft import Raft
 from namestore.server.engines.raft.read_index import Read
