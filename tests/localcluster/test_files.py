@@ -11,7 +11,8 @@ import pytest
 from namestore.errors import ConfigError
 from namestore.localcluster import LocalCluster, LocalClusterError
 from namestore.localcluster._files import choose_addresses
-from namestore.server.config import check_machine, check_node, load
+from namestore.server.config import check_machine, check_node
+from namestore.server.config_file import load
 from namestore.server.engines.raft.transport.tls import load_contexts
 from tests.localcluster.conftest import COMMAND
 

@@ -18,7 +18,8 @@ import yaml
 from namestore import __version__
 from namestore.cli.protect import agent_command
 from namestore.server.access.memory import BYTES_PER_NAME
-from namestore.server.config import ClusterConfig, PostgresConfig, check_machine, check_node, load
+from namestore.server.config import ClusterConfig, PostgresConfig, check_machine, check_node
+from namestore.server.config_file import load
 from namestore.server.main import main as server
 from tests.support.chart import CHART, CUSTOM, Objects, guide_values, helm, objects_of, rendered
 

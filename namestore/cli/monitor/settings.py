@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from namestore.server.config import REPLICAS_MAX, TomlTable, read_toml, unusable_node_id
+from namestore.server.config import REPLICAS_MAX, unusable_node_id
+from namestore.server.toml_table import TomlTable, read_toml
 
 # One place stays free for the replacement of a voter.
 _SCALED_MAX = REPLICAS_MAX - 1

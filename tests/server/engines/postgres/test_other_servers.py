@@ -19,7 +19,7 @@ from click.testing import CliRunner
 from namestore import NameStore, embedded, errors
 from namestore.cli.main import cli
 from namestore.localcluster._process import SERVER_COMMAND
-from namestore.server.config import load
+from namestore.server.config_file import load
 from namestore.server.engines.postgres.opening import check_postgres, initialize
 from tests.support.databases import Cockroach, DatabaseProxy, execute
 from tests.support.drawn import NoteDrawn

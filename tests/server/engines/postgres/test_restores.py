@@ -14,7 +14,7 @@ from namestore import NameStore, embedded, errors
 from namestore.cli.main import cli
 from namestore.localcluster._process import SERVER_COMMAND
 from namestore.server.backup.rebuild import NEWEST
-from namestore.server.config import load
+from namestore.server.config_file import load
 from namestore.server.core.commands import Open
 from namestore.server.core.keys import META_KEY
 from namestore.server.core.values import Cause, Verdict, encode_meta
