@@ -48,6 +48,11 @@ from namestore.server.toml_table import TomlTable, read_toml
 _Ranges = Mapping[str, tuple[int, int]]
 _Section = TypeVar("_Section", RaftConfig, LimitsConfig, HistoryConfig)
 
+# An installed package lacks the example, so the commands come first.
+_MAKE_FILE = (
+    "create one with `namestore-cli cluster init`. To try a single node without a file, run "
+    "`namestore-server --dev`. In namestore's source, cluster.example.toml explains all settings"
+)
 _MIB = 1024 * 1024
 _RAFT_RANGES = {
     "heartbeat_ms": (5, 10_000),
@@ -91,9 +96,9 @@ def load(path: Path | str) -> ClusterConfig:
         ConfigError: The file is invalid. The message names the key, its value and the remedy.
     """
     path = Path(path)
-    values = read_toml(path, "cluster.example.toml")
+    values = read_toml(path, _MAKE_FILE)
     if not values:
-        raise ConfigError(f"{path} is empty; see cluster.example.toml for an example")
+        raise ConfigError(f"{path} is empty; {_MAKE_FILE}")
     top = TomlTable(values, f"{path}:", path.parent)
     cluster = top.table("cluster")
     if cluster is None:

@@ -25,13 +25,13 @@ _KINDS = {
 }
 
 
-def read_toml(path: Path, example: str) -> dict[str, Any]:
-    """Parses a file. Raises `ConfigError`, whose message names the file `example`."""
+def read_toml(path: Path, remedy: str) -> dict[str, Any]:
+    """Parses a file. Raises `ConfigError`, in which `remedy` says how to get a valid file."""
     try:
         return tomllib.loads(path.read_bytes().decode())
     except FileNotFoundError:
         raise ConfigError(
-            f"{path} does not exist; copy {example}, or give another file to --config"
+            f"{path} does not exist; give another file to --config, or {remedy}"
         ) from None
     except IsADirectoryError:
         raise ConfigError(f"{path} is a directory; give the path of a configuration file") from None
@@ -42,9 +42,7 @@ def read_toml(path: Path, example: str) -> dict[str, Any]:
             f"{path} is not UTF-8 text (byte {error.start + 1}); save it as UTF-8"
         ) from None
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(
-            f"{path} is not valid TOML: {error}; see {example} for an example"
-        ) from None
+        raise ConfigError(f"{path} is not valid TOML: {error}; correct it, or {remedy}") from None
 
 
 class TomlTable:

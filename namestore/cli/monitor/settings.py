@@ -60,7 +60,7 @@ def load(path: Path) -> MonitorSettings:
         ConfigError: The file is invalid. The message names the key, its value and the remedy.
     """
     directory = path.absolute().parent
-    top = TomlTable(read_toml(path, "deploy/monitor.example.toml"), f"{path}:", directory)
+    top = TomlTable(read_toml(path, "copy deploy/monitor.example.toml"), f"{path}:", directory)
     if top.has("cluster"):
         top.refuse("cluster", "this is a cluster.toml; give a monitor.toml, and --endpoints")
     regions = 'write a list of regions, such as ["us-east", "eu-west"]'
