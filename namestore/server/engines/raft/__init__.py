@@ -1,3 +1,3 @@
-"""Replication: the Raft algorithm, its transport, and `Engine`, the interface for the server."""
+"""Replication: the Raft algorithm, its transport, and `RaftEngine`, which the server uses."""
 
 from namestore._platform import server_packages  # noqa: F401
