@@ -54,14 +54,19 @@ def several(items: Iterable[_T], field: str = "names") -> list[_T]:
 
 
 def new_names(names: Iterable[_T], field: str = "names") -> list[_T]:
-    """Like `several`, but also refuses a mapping of names to owners, whose owners would be lost."""
+    """Like `several`, but also refuses a mapping."""
+    refuse_mapping(names, field)
+    return several(names, field)
+
+
+def refuse_mapping(names: object, field: str) -> None:
+    """Raises `InvalidRequest` for {name: owner}, because iterating over it loses the owners."""
     if isinstance(names, Mapping):
         raise InvalidRequest(
-            f"{field} is a mapping; give its items(): pairs of a name and its owner, as in "
-            '[("user:ann", "account-1")]',
+            f"{field} is a mapping; give pairs of a name and its owner, as in "
+            "[(name, owner)] or owners_by_name.items()",
             field=field,
         )
-    return several(names, field)
 
 
 def candidates_of(names: Iterable[str], field: str = "names") -> list[str]:
