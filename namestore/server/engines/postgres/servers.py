@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, NamedTuple
 
 from namestore.server.config import PostgresConfig
@@ -27,10 +28,13 @@ _TIMELINE = (
     "(pg_control_checkpoint()).timeline_id)"
 )
 # Without senders of the log, PostgreSQL ignores the names of its standbys.
-HAS_STANDBY = (
+_HAS_STANDBY = (
     "(current_setting('synchronous_standby_names') <> '' "
     "AND current_setting('max_wal_senders') <> '0')"
 )
+# When a statement began, if the settings make its commit wait for a standby. Otherwise NULL.
+WAITS_SINCE = f"CASE WHEN {_HAS_STANDBY} THEN now() END"
+_STARTED = "extract(epoch FROM pg_postmaster_start_time())::text"
 _HAS_STREAMED = "pg_last_wal_receive_lsn() IS NOT NULL"
 # SQLSTATE classes with which a managed service refuses a function (PostgreSQL, appendix A).
 _NOT_OFFERED = ("0A", "42", "55", "P0", "XX")
@@ -114,16 +118,57 @@ def examine(connection: PostgresConnection) -> tuple[Questions, PostgresServer]:
     return questions, questions.ask(connection)
 
 
+def check_commit_waited(
+    connection: PostgresConnection, server: PostgresServer, since: datetime | None
+) -> None:
+    """Raises `Failed`, without a `sqlstate`, if a commit may not have waited for a standby.
+
+    When its standbys are removed from the settings, PostgreSQL ends the wait of a commit without a
+    warning. They may be back a moment later. So the settings must not have been reloaded since the
+    commit began. This assumes that the server's clock is not set back meanwhile.
+
+    Behind a pooler, another session than that of the commit can answer:
+
+    - An idle session reloads before it answers. PostgreSQL signals all sessions before the
+      checkpointer, which ends the waits. If that reload was due from before the commit, the doubt
+      is needless, and the writer commits once more.
+    - A new session inherits the settings, and the time of their reload, from the server's main
+      process, which reloads first.
+    - A session on another server, as after a failover, knows nothing about the commit.
+
+    Args:
+        connection: The connection that has committed.
+        server: The server that has answered the read before the commit.
+        since: The value of `WAITS_SINCE` in the commit.
+    """
+    doubt = "a commit may not have waited for a synchronous standby"
+    if since is None:
+        raise Failed(doubt)
+    # After the clock was set back by an hour, the last reload can seem to lie in the future.
+    # Without the upper bound, no commit would count for that hour.
+    question = f"""
+        SELECT {_STARTED} = %(started)s AND {_HAS_STANDBY}
+            AND pg_conf_load_time() NOT BETWEEN %(since)b AND clock_timestamp()
+    """
+    try:
+        [(has_waited,)] = connection.run(question, {"started": server.started, "since": since})
+    except Failed as error:
+        # The writer would take the code of this error as proof that the commit was undone.
+        raise Failed(f"{doubt}: {error}") from None
+    if not has_waited:
+        raise Failed(doubt)
+
+
 def _questions(timeline: str, has_streamed: str) -> Questions:
     def settings(*names: str) -> str:
         return ", ".join(f"current_setting('{name}')" for name in names)
 
     system = "(pg_control_system()).system_identifier::text"
     facts = f"""json_build_array(
-        {system}, {timeline}, extract(epoch FROM pg_postmaster_start_time())::text,
+        {system}, {timeline}, {_STARTED},
         NOT pg_is_in_recovery() AND {settings("default_transaction_read_only")} = 'off',
         (NOT ({has_streamed}) AND {settings("restore_command")} <> '')
             OR concat({settings(*_TARGETS)}) <> '',
-        {HAS_STANDBY}, json_build_array({settings(*_SAFE)})
+        {_HAS_STANDBY}, json_build_array({settings(*_SAFE)})
     )"""
     return Questions(system, timeline, facts)
