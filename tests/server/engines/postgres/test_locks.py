@@ -13,8 +13,9 @@ import pytest
 
 from namestore.server.core.commands import encode_command
 from namestore.server.core.values import Verdict
+from namestore.server.engines.postgres.opening import initialize
 from tests.support.databases import DatabaseProxy
-from tests.support.engines import ask, opened_state, running_engine, wanting
+from tests.support.engines import ask, config_for, opened_state, running_engine, wanting
 from tests.support.eventually import eventually
 from tests.support.postgres import Postgres
 
@@ -22,6 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 # Two messages of PostgreSQL's protocol. The first runs a statement, and the second commits it.
 EXECUTE, SYNC = b"E\0\0\0\x09\0\0\0\0\0", b"S\0\0\0\x04"
+IP_MINTTL = 21  # an option of sockets on Linux
 
 
 class FallingSilent(DatabaseProxy):
@@ -36,6 +38,12 @@ class FallingSilent(DatabaseProxy):
         super().__init__(url, port)
         self.last_bytes: bytes | None = None
         self.is_silent = threading.Event()
+
+    def vanish(self) -> None:
+        """Makes the kernel drop all packets for the connections, so it answers no keepalive."""
+        with self._lock:
+            for connection in self._open:
+                connection.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
 
     def _pump(self, source: socket.socket, sink: socket.socket) -> None:
         with suppress(OSError):
@@ -78,3 +86,26 @@ def test_a_node_that_freezes_after_the_statement_of_its_commit_holds_no_lock(
     ):
         eventually(lambda: other.meta.revision == 1, "the commit ends without its node")
         assert ask(other, "user:bob") is Verdict.GRANTED
+
+
+def test_the_lock_ends_if_a_node_vanishes_before_the_last_packet_of_its_commit(
+    postgres: Postgres, url: str
+) -> None:
+    with (
+        FallingSilent(url, postgres.port) as proxy,
+        committing(proxy, EXECUTE),
+        running_engine(url) as other,
+    ):
+        assert ask(other, "user:bob", timeout=0.5) is not Verdict.GRANTED
+        proxy.vanish()
+        assert ask(other, "user:ann", timeout=30) is Verdict.GRANTED
+
+
+def test_a_node_that_freezes_while_it_creates_the_tables_does_not_block_the_next(
+    postgres: Postgres, url: str
+) -> None:
+    with ThreadPoolExecutor(1) as thread, FallingSilent(url, postgres.port) as proxy:
+        proxy.last_bytes = b"CREATE TABLE.*"
+        thread.submit(initialize, config_for(proxy.url))
+        assert proxy.is_silent.wait(60)
+        assert initialize(config_for(url))
