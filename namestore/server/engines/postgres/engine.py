@@ -41,7 +41,7 @@ from namestore.server.engines.postgres.peers import Port
 from namestore.server.engines.postgres.snapshot import TransactionView, for_callers
 from namestore.server.engines.postgres.state import Lost, PostgresState
 from namestore.server.engines.postgres.tables import Head, LeaseOffer
-from namestore.server.engines.postgres.writer import PostgresWriter
+from namestore.server.engines.postgres.writer import LOCK_ADVICE, PostgresWriter
 from namestore.server.logs import get_logger
 from namestore.server.storage.interfaces import StateView
 
@@ -57,7 +57,7 @@ _DEADLINES_EVERY_S = 0.05
 # How often a node asks all hosts, and looks for long transactions.
 SURVEY_S = 2.0
 _CLOCK_OFFSET_MS_MAX = 2000
-_STUCK = "commits do not end; check its disk and its synchronous standbys"
+_STUCK = f"commits do not end; check its disk and its synchronous standbys, and {LOCK_ADVICE}"
 
 _log = get_logger(__name__)
 

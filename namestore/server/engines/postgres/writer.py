@@ -23,7 +23,12 @@ from namestore.server.core.retention import OUTCOME_RETENTION_MS
 from namestore.server.core.state_machine import Applied
 from namestore.server.engines.interface import CommandStep, Durations
 from namestore.server.engines.postgres.calls import EngineCall, UnansweredCalls
-from namestore.server.engines.postgres.connections import CONFLICTS, Failed, PostgresConnection
+from namestore.server.engines.postgres.connections import (
+    CONFLICTS,
+    LOCK_TIMEOUT,
+    Failed,
+    PostgresConnection,
+)
 from namestore.server.engines.postgres.state import Overtaken, PostgresState
 from namestore.server.engines.postgres.tables import TURN, WRITER, Head, LeaseOffer, SeenCommit
 
@@ -43,6 +48,8 @@ _FORWARDED_MS_MAX = OUTCOME_RETENTION_MS // 25
 # SQLSTATE classes after which a commit has certainly failed, as after `CONFLICTS`.
 # Read-only transaction, missing privilege or table, full disk, exceeded limit:
 _REFUSALS = ("25", "42", "53", "54")
+
+LOCK_ADVICE = 'see "Find a lock" in the guide Choosing an engine'
 
 
 class PostgresWriter:
@@ -103,6 +110,8 @@ class PostgresWriter:
                     proposals.arrived.wait(self._renew_at - time.monotonic())
             except Failed as error:
                 self.problem = str(error)
+                if error.sqlstate == LOCK_TIMEOUT:
+                    self.problem = f"another session holds a lock on its tables; {LOCK_ADVICE}"
                 time.sleep(_RETRY_S)
         with suppress(Failed):
             self._lease(WRITER, 0)
