@@ -34,14 +34,19 @@ from namestore.server.engines.interface import (
     ProposalDone,
 )
 from namestore.server.engines.postgres.calls import EngineCall, UnansweredCalls
-from namestore.server.engines.postgres.connections import Failed, Pool, PostgresConnection
+from namestore.server.engines.postgres.connections import (
+    LOCK_ADVICE,
+    Failed,
+    Pool,
+    PostgresConnection,
+)
 from namestore.server.engines.postgres.forwarding import Forwarding
 from namestore.server.engines.postgres.opening import hosts_of, open_tables
 from namestore.server.engines.postgres.peers import Port
 from namestore.server.engines.postgres.snapshot import TransactionView, for_callers
 from namestore.server.engines.postgres.state import Lost, PostgresState
 from namestore.server.engines.postgres.tables import Head, LeaseOffer
-from namestore.server.engines.postgres.writer import LOCK_ADVICE, PostgresWriter
+from namestore.server.engines.postgres.writer import PostgresWriter
 from namestore.server.logs import get_logger
 from namestore.server.storage.interfaces import StateView
 
@@ -57,6 +62,8 @@ _DEADLINES_EVERY_S = 0.05
 # How often a node asks all hosts, and looks for long transactions.
 SURVEY_S = 2.0
 _CLOCK_OFFSET_MS_MAX = 2000
+# LOCK TABLE stops reads, too, and so looks like a database that hangs.
+_SILENT = f"it does not answer; if it runs, {LOCK_ADVICE}"
 _STUCK = f"commits do not end; check its disk and its synchronous standbys, and {LOCK_ADVICE}"
 
 _log = get_logger(__name__)
@@ -328,7 +335,7 @@ class PostgresEngine:
     def _warnings(self, head: Head, *, serving: bool) -> Iterator[str]:
         node = self._node_id
         if not serving:
-            yield f"this node cannot use the database: {self._problem or 'it does not answer'}"
+            yield f"this node cannot use the database: {self._problem or _SILENT}"
         elif problem := _STUCK if self._writer.is_stuck else self._writer.problem:
             yield f"this node cannot write to the database: {problem}"
         yield from self._hosts.warnings(head.server)

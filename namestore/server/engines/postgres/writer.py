@@ -25,6 +25,7 @@ from namestore.server.engines.interface import CommandStep, Durations
 from namestore.server.engines.postgres.calls import EngineCall, UnansweredCalls
 from namestore.server.engines.postgres.connections import (
     CONFLICTS,
+    LOCK_ADVICE,
     LOCK_TIMEOUT,
     Failed,
     PostgresConnection,
@@ -48,8 +49,6 @@ _FORWARDED_MS_MAX = OUTCOME_RETENTION_MS // 25
 # SQLSTATE classes after which a commit has certainly failed, as after `CONFLICTS`.
 # Read-only transaction, missing privilege or table, full disk, exceeded limit:
 _REFUSALS = ("25", "42", "53", "54")
-
-LOCK_ADVICE = 'see "Find a lock" in the guide Choosing an engine'
 
 
 class PostgresWriter:
