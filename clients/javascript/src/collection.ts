@@ -20,6 +20,7 @@ import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { type NameField, valueAt } from "./fields.js";
 import { hex, keyIn, keyOf, ownerOf } from "./keys.js";
 import type { CollectionLabel } from "./label.js";
+import { randomDigits } from "./random.js";
 import { type Document, type Key, type Origin, STAMP, type Store } from "./store.js";
 
 const IDENTITY_DIGITS = 12;
@@ -78,7 +79,7 @@ export class Collection {
 
   /** Returns the id for a claim or a fence. */
   async newId(): Promise<string> {
-    return `${(await this.known()).identity}.${randomDigits()}`;
+    return `${(await this.known()).identity}.${randomDigits(32)}`;
   }
 
   /** Returns whether an id is one of this collection. A successor inherits all ids. */
@@ -185,10 +186,6 @@ export class Collection {
     const tops = this.paths.map((path) => path.replace(/\..*/, ""));
     return [...new Set([...(await this.known()).key, ...tops, STAMP])];
   }
-}
-
-function randomDigits(): string {
-  return hex(crypto.getRandomValues(new Uint8Array(16)));
 }
 
 export function foreignIdError(subject: string, id: string, identity: string): WrongCollection {
