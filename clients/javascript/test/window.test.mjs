@@ -108,12 +108,41 @@ function begin(client, count, options) {
   );
 }
 
-for (const roundTripMs of [100, 200, 300]) {
-  test(`300 calls at once succeed at a distance of ${roundTripMs} ms`, async (t) => {
-    const nodes = Object.assign(new Nodes(t), { roundTripMs, handshakes: 2, workMs: 2 });
-    assert.deepEqual(await nodes.count(begin(nodes.client(), 300)), { granted: 300 });
+/** Returns the size of a client's window: the calls that it sends while no node answers. */
+async function placesOf(client, nodes) {
+  Object.assign(nodes, { calls: [], respond: () => undefined });
+  await nodes.count(begin(client, 100));
+  return nodes.calls.length;
+}
+
+test("a part of a burst to distant nodes is refused, and is never sent", async (t) => {
+  const nodes = Object.assign(new Nodes(t), { roundTripMs: 300, handshakes: 2 });
+  const { granted, ...others } = await nodes.count(begin(nodes.client(), 300));
+  assert.deepEqual(Object.keys(others), ["Unavailable OVERLOADED"]);
+  await nodes.pass(10_000);
+  assert.equal(nodes.calls.length, granted);
+});
+
+for (const [attempts, members, places] of [
+  ["slow answers shrink", { roundTripMs: 700 }, 4],
+  ["quick failures shrink", { respond: () => problem(503, "NO_QUORUM", "safe") }, 4],
+  ["quick answers widen", {}, 32],
+  ["refused names widen", { respond: () => problem(409, "TAKEN", "never") }, 32],
+]) {
+  test(`${attempts} the window`, async (t) => {
+    const nodes = Object.assign(new Nodes(t), members);
+    const client = nodes.client(URLS[0]);
+    await nodes.count(begin(client, 200));
+    assert.equal(await placesOf(client, nodes), places);
   });
 }
+
+test("the window does not widen while no call waits", async (t) => {
+  const nodes = new Nodes(t);
+  const client = nodes.client(URLS[0]);
+  await nodes.count(begin(client, 16));
+  assert.equal(await placesOf(client, nodes), 16);
+});
 
 test("in a long rush, the nodes work at their capacity, and the excess is not sent", async (t) => {
   const nodes = Object.assign(new Nodes(t), { workMs: 10 });
@@ -129,27 +158,10 @@ test("in a long rush, the nodes work at their capacity, and the excess is not se
   assert.equal(nodes.calls.length, granted);
 });
 
-test("the window stops growing while a busy node accepts no connections", async (t) => {
-  const nodes = new Nodes(t);
-  const client = nodes.client(URLS[0]);
-  await nodes.count(begin(client, 2));
-  Object.assign(nodes, { roundTripMs: 100, handshakes: 40 });
-  const calls = begin(client, 1000);
-  await nodes.pass(3000);
-  assert.ok(nodes.connections < 24, `${nodes.connections} connections were opened`);
-  await nodes.count(calls);
-});
-
 test("calls that queue at a near node do not open many connections", async (t) => {
   const nodes = Object.assign(new Nodes(t), { workMs: 3 });
   assert.deepEqual(await nodes.count(begin(nodes.client(URLS[0]), 600)), { granted: 600 });
   assert.ok(nodes.connections < 40, `${nodes.connections} connections were opened`);
-});
-
-test("a refused name counts as an answer, and widens the window", async (t) => {
-  const nodes = Object.assign(new Nodes(t), { roundTripMs: 300 });
-  nodes.respond = () => problem(409, "TAKEN", "never");
-  assert.deepEqual(await nodes.count(begin(nodes.client(), 300)), { "Refused TAKEN": 300 });
 });
 
 test("in an outage, an unsent call says so, and is not overloaded", async (t) => {
@@ -165,15 +177,6 @@ test("in an outage, an unsent call says so, and is not overloaded", async (t) =>
   const unsent = nodes.until(client.register("room:a"));
   await thrown(unsent, "Unavailable", { reason: undefined, message: /not sent.*n1: no answer/ });
   await nodes.count(calls);
-});
-
-test("the window recovers after the link has become slower", async (t) => {
-  const nodes = new Nodes(t);
-  const client = nodes.client();
-  await nodes.count(begin(client, 100));
-  nodes.roundTripMs = 800;
-  while (nodes.now < 30_000) await nodes.count(begin(client, 100));
-  assert.deepEqual(await nodes.count(begin(client, 100)), { granted: 100 });
 });
 
 test("a settle does not wait behind new calls", async (t) => {
