@@ -6,6 +6,7 @@ claims user:alice at the registry, and settles the claim once the transaction ha
 
     the command       install, columns, rules   create the triggers, and store the column's rule
                       rows, owners, servers     register the names of the existing rows
+                      giving_way                end a wait for a row if a migration needs the table
     in the database   objects.sql               what the triggers run; begin reading here
                       the other SQL files       the tables, and what migrations and replication do
     the agent         agent, wire, calls        answer the triggers

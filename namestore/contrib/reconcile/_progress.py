@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from time import monotonic
 
+from namestore.api.names import counted
+
 Say = Callable[[str], None]
 
 _EVERY_SECONDS = 5.0
@@ -34,3 +36,19 @@ class StepProgress:
             duration = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} min"
             text += f" of {self._total:,}, about {duration} left"
         self._say(text)
+
+
+class WaitProgress:
+    """Says how many rows are still busy. It estimates no time, because writers decide that."""
+
+    def __init__(self, say: Say) -> None:
+        self._say = say
+        self._quiet_until = monotonic()
+        self.remaining = 0
+
+    def announce(self) -> None:
+        """Reports `remaining` before a wait: at once the first time, and then every few seconds."""
+        now = monotonic()
+        if now >= self._quiet_until:
+            self._quiet_until = now + _EVERY_SECONDS
+            self._say(f"waiting for other transactions: {counted(self.remaining, 'row')} left")
