@@ -79,6 +79,7 @@ class Watcher:
             self._connection = psycopg.connect(**schema.connection_options(url))
         except psycopg.Error as error:
             raise WatcherFailed(error) from error
+        self._connection.cursor_factory = psycopg.ClientCursor  # see `schema.limits_on_silence`
         try:
             self._connection.execute(
                 f"BEGIN; {schema.BEGIN_SAFELY}; SET LOCAL jit = off; "

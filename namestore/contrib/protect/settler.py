@@ -82,6 +82,8 @@ class AgentConnection:
 
     def __init__(self, url: str, host: Host | None = None) -> None:
         self._options: dict[str, Any] = schema.connection_options(url) | (host or {})
+        # For the reason, see `schema.limits_on_silence`.
+        self._options["cursor_factory"] = psycopg.AsyncClientCursor
         self._connection: _Connection | None = None
         self._must_reconnect = False
         self._turn = asyncio.Lock()
@@ -137,7 +139,10 @@ class AgentConnection:
         """Begins a transaction, and returns its connection. It connects anew if that is needed."""
         # All tasks share this connection. Without the timeout, one blocked statement could make
         # them all wait forever.
-        begin = f"BEGIN; {schema.BEGIN_SAFELY}; SET LOCAL statement_timeout = '30s'"
+        begin = (
+            f"BEGIN; {schema.BEGIN_SAFELY}; SET LOCAL statement_timeout = '30s'; "
+            f"{schema.limits_on_silence()}"
+        )
         if self._connection is not None and not self._must_reconnect:
             with suppress(psycopg.OperationalError):  # the server may have restarted since
                 await self._connection.execute(begin)
