@@ -172,7 +172,7 @@ async def test_all_calls_work_with_asyncio(mongodb: ReplicaSet, namestore: Memor
         with pytest.raises(errors.NameRefused):
             await users.set(alice, username="bob")
         await users.delete("old")
-        names.planned.append(("unavailable", False))
+        namestore.fail_next("unavailable")
         with pytest.raises(errors.RegistryUnavailable):
             await users.set(alice, username="bob")
         await users.set(alice, username="bob")
