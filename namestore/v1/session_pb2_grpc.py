@@ -47,7 +47,8 @@ class SessionsServicer(object):
     def Session(self, request_iterator, context):
         """Sends many concurrent calls over one stream. The calls of one message are decided together, at
         about the cost of a single call. Answers arrive in any order and carry the `id` of their call.
-        An error of one call does not affect others.
+        An error of one call does not affect others. An unknown field or kind of call fails the calls
+        of its item, columns or message with NOT_IMPLEMENTED, and the stream stays open.
 
         If the stream ends, the outcome of unanswered items is unknown: send them again with the same
         request ids, at any node. After the caller half-closes the stream, remaining items are still

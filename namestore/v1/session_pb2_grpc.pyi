@@ -37,7 +37,8 @@ class SessionsStub:
     Session: _grpc.StreamStreamMultiCallable[_session_pb2.SessionRequest, _session_pb2.SessionResponse]
     """Sends many concurrent calls over one stream. The calls of one message are decided together, at
     about the cost of a single call. Answers arrive in any order and carry the `id` of their call.
-    An error of one call does not affect others.
+    An error of one call does not affect others. An unknown field or kind of call fails the calls
+    of its item, columns or message with NOT_IMPLEMENTED, and the stream stays open.
 
     If the stream ends, the outcome of unanswered items is unknown: send them again with the same
     request ids, at any node. After the caller half-closes the stream, remaining items are still
@@ -52,7 +53,8 @@ class SessionsAsyncStub(SessionsStub):
     Session: _aio.StreamStreamMultiCallable[_session_pb2.SessionRequest, _session_pb2.SessionResponse]  # type: ignore[assignment]
     """Sends many concurrent calls over one stream. The calls of one message are decided together, at
     about the cost of a single call. Answers arrive in any order and carry the `id` of their call.
-    An error of one call does not affect others.
+    An error of one call does not affect others. An unknown field or kind of call fails the calls
+    of its item, columns or message with NOT_IMPLEMENTED, and the stream stays open.
 
     If the stream ends, the outcome of unanswered items is unknown: send them again with the same
     request ids, at any node. After the caller half-closes the stream, remaining items are still
@@ -70,7 +72,8 @@ class SessionsServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_session_pb2.SessionResponse], _abc.AsyncIterator[_session_pb2.SessionResponse]]:
         """Sends many concurrent calls over one stream. The calls of one message are decided together, at
         about the cost of a single call. Answers arrive in any order and carry the `id` of their call.
-        An error of one call does not affect others.
+        An error of one call does not affect others. An unknown field or kind of call fails the calls
+        of its item, columns or message with NOT_IMPLEMENTED, and the stream stays open.
 
         If the stream ends, the outcome of unanswered items is unknown: send them again with the same
         request ids, at any node. After the caller half-closes the stream, remaining items are still
