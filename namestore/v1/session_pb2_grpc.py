@@ -54,7 +54,8 @@ class SessionsServicer(object):
         request ids, at any node. After the caller half-closes the stream, remaining items are still
         answered. A node that shuts down refuses new items with SHUTTING_DOWN. When the caller's token
         expires or its rights change, the stream ends with UNAUTHENTICATED; unanswered items were not
-        applied.
+        applied. If a node has too many sessions, a new one ends the one that has had no unanswered
+        call for the longest time, with OVERLOADED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

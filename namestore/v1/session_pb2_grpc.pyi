@@ -44,7 +44,8 @@ class SessionsStub:
     request ids, at any node. After the caller half-closes the stream, remaining items are still
     answered. A node that shuts down refuses new items with SHUTTING_DOWN. When the caller's token
     expires or its rights change, the stream ends with UNAUTHENTICATED; unanswered items were not
-    applied.
+    applied. If a node has too many sessions, a new one ends the one that has had no unanswered
+    call for the longest time, with OVERLOADED.
     """
 
 @_typing.type_check_only
@@ -60,7 +61,8 @@ class SessionsAsyncStub(SessionsStub):
     request ids, at any node. After the caller half-closes the stream, remaining items are still
     answered. A node that shuts down refuses new items with SHUTTING_DOWN. When the caller's token
     expires or its rights change, the stream ends with UNAUTHENTICATED; unanswered items were not
-    applied.
+    applied. If a node has too many sessions, a new one ends the one that has had no unanswered
+    call for the longest time, with OVERLOADED.
     """
 
 class SessionsServicer(metaclass=_abc_1.ABCMeta):
@@ -79,7 +81,8 @@ class SessionsServicer(metaclass=_abc_1.ABCMeta):
         request ids, at any node. After the caller half-closes the stream, remaining items are still
         answered. A node that shuts down refuses new items with SHUTTING_DOWN. When the caller's token
         expires or its rights change, the stream ends with UNAUTHENTICATED; unanswered items were not
-        applied.
+        applied. If a node has too many sessions, a new one ends the one that has had no unanswered
+        call for the longest time, with OVERLOADED.
         """
 
 def add_SessionsServicer_to_server(servicer: SessionsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
