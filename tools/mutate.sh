@@ -21,7 +21,7 @@ fast_tests_of() {
             $raft/test_{safety,elections,replication,emptied_disks,transfers,reads}.py \
             $raft/test_{log_time,membership,durability}.py ;;
     server/engines/raft/read_index.py) echo $raft/test_reads.py $raft/unit/test_raft.py ;;
-    server/engines/raft/proposals.py) echo $raft/test_{callers,applying,transfers}.py ;;
+    server/engines/raft/proposals.py) echo $raft/test_{callers,safety,applying,transfers}.py ;;
     server/engines/raft/progress.py)
         echo $raft/unit/test_{progress,raft}.py $raft/test_{replication,emptied_disks}.py ;;
     server/engines/raft/membership.py) echo $raft/unit/test_membership.py $raft/test_membership.py ;;
