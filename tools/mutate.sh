@@ -30,7 +30,7 @@ fast_tests_of() {
     server/engines/raft/bootstrap.py) echo $raft/unit/test_bootstrap.py $raft/test_emptied_disks.py ;;
     server/core/idempotency.py) echo tests/server/core/test_{idempotency,register,lifecycle}.py ;;
     server/core/conflicts.py)
-        echo tests/server/core/test_{register,policy,hold_backs,quarantines,lifecycle}.py \
+        echo tests/server/core/test_{conflicts,register,hold_backs,quarantines,lifecycle}.py \
             tests/system/properties/test_every_rule.py ;;
     client/transport/retry.py) echo tests/client/test_calls.py ;;
     esac
