@@ -25,7 +25,8 @@ fast_tests_of() {
     server/engines/raft/progress.py)
         echo $raft/unit/test_{progress,raft}.py $raft/test_{replication,emptied_disks}.py ;;
     server/engines/raft/membership.py) echo $raft/unit/test_membership.py $raft/test_membership.py ;;
-    server/engines/raft/apply.py) echo $raft/test_{applying,checksums,log_time,durability}.py ;;
+    server/engines/raft/apply.py)
+        echo $raft/test_{applying,checksums,log_time,durability,membership}.py ;;
     server/engines/raft/admin.py) echo $raft/test_{membership,transfers,emptied_disks}.py ;;
     server/engines/raft/bootstrap.py) echo $raft/unit/test_bootstrap.py $raft/test_emptied_disks.py ;;
     server/core/idempotency.py) echo tests/server/core/test_{idempotency,register,lifecycle}.py ;;
