@@ -7,6 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=$(cd "$1" && pwd)/bin
 file=${2:-}
+file=${file#./}
 if [[ $file != namestore/*.py || ! -f $file ]]; then
     echo "name a module, as in: make mutate FILE=namestore/server/engines/raft/progress.py" >&2
     exit 2
@@ -62,9 +63,15 @@ timeout_s=$((3 * (SECONDS - started) + 5)) # ends the mutants that loop for ever
 # The tool would take two mutants for the same if they differ only in the names that they use.
 "$bin/mutate" "$file" --only mutate.rules --redundantOK --mutantDir mutants >mutate.log
 mutants=$(find mutants -name '*.py' | wc -l)
+if ((mutants == 0)); then
+    echo "no rule of tools/mutate.rules matches $file, so there is nothing to test"
+    exit
+fi
 echo "testing $mutants mutants; the details are in $copy/analyze.log"
+# `tee` ignores Ctrl-C. The tool prints a line before it ends the tests, and would fail on a closed pipe.
 "$bin/analyze_mutants" "$file" "$pytest" --mutantDir mutants --timeout "$timeout_s" \
-    --fromFile <(ls mutants | sort -V) --noShuffle | tee analyze.log | grep --line-buffered 'DONE]$'
+    --fromFile <(ls mutants | sort -V) --noShuffle |
+    (trap '' INT && tee analyze.log | grep --line-buffered 'DONE]$')
 
 while read -r survivor; do
     diff "$file" "mutants/$survivor" || true
