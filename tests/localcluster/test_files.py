@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import fcntl
-import os
 import shutil
 import stat
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,7 +16,7 @@ from namestore.server.config import check_machine, check_node
 from namestore.server.config_file import load
 from namestore.server.engines.raft.transport.tls import load_contexts
 from tests.localcluster.conftest import COMMAND
-from tests.support.programs import run_program
+from tests.support.programs import files_that_git_adds
 
 
 def _created(path: Path) -> LocalCluster:
@@ -53,10 +51,7 @@ def test_git_adds_no_file_of_a_cluster(tmp_path: Path) -> None:
     """With TLS, they include keys and tokens."""
     LocalCluster.create(tmp_path / "c", base_port=0, tls=True)
     (tmp_path / "app.py").touch()
-    # In a hook of git, its variables would point to the developer's own repository.
-    git = partial(run_program, "git", cwd=tmp_path, env={"PATH": os.environ["PATH"]})
-    git("init")
-    assert git("add", "--dry-run", ".").stdout == "add 'app.py'\n"
+    assert files_that_git_adds(tmp_path) == ["app.py"]
 
 
 def test_a_directory_with_other_files_is_refused(tmp_path: Path) -> None:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import textwrap
+from functools import partial
+from pathlib import Path
 from subprocess import PIPE
 from typing import Any
 
@@ -20,3 +23,12 @@ def run_python(
 ) -> subprocess.CompletedProcess[str]:
     """Dedents a Python program, and runs it."""
     return run_program(sys.executable, "-c", textwrap.dedent(program), *arguments, **options)
+
+
+def files_that_git_adds(folder: Path) -> list[str]:
+    """Makes the folder a repository, and returns the files that `git add .` takes."""
+    # In a hook of git, its variables would point to the developer's own repository.
+    git = partial(run_program, "git", cwd=folder, env={"PATH": os.environ["PATH"]})
+    git("init")
+    git("add", ".")
+    return git("ls-files").stdout.splitlines()
