@@ -86,7 +86,8 @@ class ClaimRequest(_message.Message):
     @_builtins.property
     def follows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 1000 claims whose ids the caller's transaction sees in the table of claims. If they give
-        up a name, this claim can take it before they are settled.
+        up a name, this claim can take it before they are settled, but not its look-alikes. If the
+        policy holds names back or redirects them, another owner needs `override` for that.
         """
 
     @_builtins.property
@@ -258,7 +259,10 @@ class SettleResponse(_message.Message):
     revision: _builtins.int
     @_builtins.property
     def settled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The ids of the claims that this call ended."""
+        """The ids of the claims that this call ended. After a lost answer, a client or a node repeats the
+        call, and this list and `pending` then lack what the first attempt ended. So a missing id does
+        not mean that its claim is still open.
+        """
 
     @_builtins.property
     def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -49,6 +49,8 @@ class SessionsServicer(object):
         about the cost of a single call. Answers arrive in any order and carry the `id` of their call.
         An error of one call does not affect others. An unknown field or kind of call fails the calls
         of its item, columns or message with NOT_IMPLEMENTED, and the stream stays open.
+        A future kind of call must therefore be an item, and not a new group of columns: an old node
+        cannot read the ids in unknown columns, and so cannot answer their calls.
 
         If the stream ends, the outcome of unanswered items is unknown: send them again with the same
         request ids, at any node. After the caller half-closes the stream, remaining items are still
