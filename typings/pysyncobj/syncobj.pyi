@@ -1,1 +1,0 @@
-"""Only its presence and its file are used."""
