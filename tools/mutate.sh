@@ -14,7 +14,8 @@ if [[ $file != namestore/*.py || ! -f $file ]]; then
 fi
 
 # All of these tests run for each survivor, so each file gets only those that are about it.
-fast_tests_of() {
+# The tests of this first list need no conftest.py.
+quick_tests_of() {
     local raft=tests/server/engines/raft
     case ${1#namestore/} in
     server/engines/raft/raft.py)
@@ -37,7 +38,60 @@ fast_tests_of() {
     client/transport/retry.py) echo tests/client/test_calls.py ;;
     esac
 }
-tests=${3:-$(fast_tests_of "$file")}
+
+# The tests of any other file: its test_NAME.py, or else its folder, unless they are elsewhere.
+tests_of() {
+    local module=${1#namestore/}
+    local server=tests/server contract=tests/system/contract postgres=tests/server/engines/postgres
+    local power_loss=tests/system/faults/test_power_loss.py
+    local syncs=$power_loss::test_power_loss_undoes_no_finished_change_to_the_files_of_a_node
+    case $module in
+    server/access/callers.py)
+        echo $server/access/test_{credentials,rights}.py $server/test_reloading.py \
+            $contract/test_callers.py ;;
+    server/access/claims.py) echo $server/access/test_{issuers,provider_recipes}.py ;;
+    server/engines/raft/transport/*)
+        echo $server/engines/raft/unit/test_{hello,dialing}.py \
+            $contract/test_{tls,transport,transport_identity,transport_hostile}.py ;;
+    server/storage/files.py) echo $server/storage/test_{files,wal,data_dir}.py $syncs ;;
+    server/storage/data_dir.py) echo $server/storage/test_{data_dir,reconcile}.py $syncs ;;
+    server/storage/wal*.py) echo $server/storage/test_{log_contract,reconcile,wal}.py ;;
+    server/backup/archive.py | server/backup/rebuild.py)
+        echo $server/backup $contract/test_backup.py ;;
+    server/recovery/restore.py)
+        echo $server/backup/test_restore.py \
+            $power_loss::test_power_loss_undoes_no_restore_into_new_folders ;;
+    # Most of these have the mark `full`. The whole folder would repeat them on other servers.
+    server/engines/postgres/forwarding.py) echo --full $postgres/test_forwarding.py ;;
+    server/engines/postgres/writer.py)
+        echo --full $postgres/test_{statements,commits,forwarding,outages}.py ;;
+    server/engines/postgres/*)
+        echo --full $postgres/test_{statements,servers,failovers,restores,outages}.py ;;
+    server/core/register.py | server/core/claims.py | server/core/lifecycle.py | \
+        server/core/policy_rollout.py | server/core/closing.py)
+        echo $server/core tests/system/properties/test_every_rule.py \
+            $contract/test_{claims,stricter_policies}.py ;;
+    *)
+        local folder=tests/$(dirname "$module")
+        local own=$folder/test_$(basename "$module")
+        if [[ -f $own ]]; then
+            echo "$own"
+        elif [[ -d $folder && $module == */* ]]; then # never all of tests/
+            echo "$folder"
+        fi ;;
+    esac
+}
+
+# pytest starts once for each mutant, and tests/conftest.py makes that much slower.
+tests=${3:-}
+quick_tests=$(quick_tests_of "$file")
+if [[ -z $tests && -n $quick_tests ]]; then
+    tests=$quick_tests
+    options="--noconftest -m 'not slow and not cluster'"
+else
+    tests=${tests:-$(tests_of "$file")}
+    options="-p namestore.pytest_plugin"
+fi
 if [[ -z $tests ]]; then
     echo "name the fast tests of $file, too: make mutate FILE=$file TESTS=tests/..." >&2
     exit 2
@@ -47,12 +101,23 @@ copy=build/mutate/$file
 rm -rf "$copy"
 mkdir -p "$copy/mutants"
 cp -R namestore tests pyproject.toml tools/mutate.rules "$copy"
+ln -s "$PWD"/{cluster.example.toml,README.md,deploy,docs,examples,protos} "$copy" # tests read these
 cd "$copy"
+export PYTHONPATH=$PWD # a node that a test starts must have the fault, too
 
-# pytest starts once for each mutant. The other plugins and tests/conftest.py would triple that time.
+# The tool takes /* for the start of a comment, even in glob("*/*"), and skips the rest of the file.
+sed -i 's|/\*|/\\x2a|g' "$file"
+
+# A test that is ended leaves its files, such as those of PostgreSQL, which can run as another user.
+TMPDIR=$(mktemp --directory)
+trap 'rm -rf "$TMPDIR"' EXIT
+chmod 1777 "$TMPDIR"
+export TMPDIR
+
+# Further plugins would slow each start, too.
 # Neighbouring mutants mostly fail the same test, so the last failures go first.
 export PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 HYPOTHESIS_PROFILE=quick
-pytest="'$bin/python' -m pytest -p asyncio -p timeout --noconftest -m 'not slow and not cluster'"
+pytest="'$bin/python' -m pytest -p asyncio -p timeout $options"
 pytest+=" --quiet --exitfirst --failed-first --tb=no $tests"
 
 echo "running the tests without a fault"
