@@ -4,6 +4,7 @@
 #
 # usage: tools/mutate.sh VENV FILE [TESTS...]
 set -euo pipefail
+trap 'exit 130' INT # the tool that writes the mutants can swallow Ctrl-C
 cd "$(dirname "$0")/.."
 bin=$(cd "$1" && pwd)/bin
 file=${2:-}
