@@ -27,10 +27,13 @@ def compiler() -> str:
     installed = COMPILER_DIR / COMPILER
     if not installed.exists():
         print(f"installing {COMPILER} into {COMPILER_DIR}")
-        subprocess.run([sys.executable, "-m", "venv", "--clear", COMPILER_DIR], check=True)
+        # An environment that uv has made from Debian's Python cannot give a new one its own pip.
+        venv = (sys.executable, "-m", "venv", "--clear", "--without-pip")
+        subprocess.run([*venv, COMPILER_DIR], check=True)
         # It imports pkg_resources, which later versions of setuptools lack.
         packages = (COMPILER, "setuptools<81")
-        subprocess.run([python, "-m", "pip", "install", "--quiet", *packages], check=True)
+        pip = (sys.executable, "-m", "pip", "--python", python)
+        subprocess.run([*pip, "install", "--quiet", *packages], check=True)
         installed.touch()
     return str(python)
 
