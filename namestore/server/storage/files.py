@@ -11,7 +11,7 @@ import os
 import shutil
 import zlib
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -92,6 +92,16 @@ def write_atomically(path: Path, data: bytes) -> None:
     sync_directory(path.parent)
 
 
+def remove_leftover(directory: Path) -> None:
+    """Removes a directory if it exists, so that it can be created again.
+
+    Raises:
+        OSError: It cannot be removed. Its creation would report only that it exists, and not why.
+    """
+    with suppress(FileNotFoundError):
+        shutil.rmtree(directory)
+
+
 @contextmanager
 def creating_directory(directory: Path) -> Iterator[Path]:
     """Creates a directory atomically: yields a temporary one, and renames it at the end.
@@ -99,7 +109,7 @@ def creating_directory(directory: Path) -> Iterator[Path]:
     The caller must sync the files that it creates there. Raises `OSError`.
     """
     temporary = directory.with_name(directory.name + ".making")
-    shutil.rmtree(temporary, ignore_errors=True)
+    remove_leftover(temporary)
     temporary.mkdir()
     yield temporary
     temporary.rename(directory)

@@ -14,6 +14,7 @@ from namestore.errors import InvariantViolation
 from namestore.server.core.errors import DiskFailed
 from namestore.server.core.values import StateMeta, encode
 from namestore.server.storage.errors import failed, unusable
+from namestore.server.storage.files import remove_leftover
 from namestore.server.storage.interfaces import CheckpointFile
 
 _READ_BYTES = 1 << 20
@@ -108,7 +109,7 @@ class Checkpoints:
         self._newest: tuple[int, int] = (0, 0)
         self._held: dict[Path, tuple[DirectoryCheckpoint, int]] = {}
         try:
-            shutil.rmtree(directory, ignore_errors=True)
+            remove_leftover(directory)
             directory.mkdir()
         except OSError as error:
             raise unusable(directory, "prepare the directory for snapshots", error) from error
@@ -124,6 +125,7 @@ class Checkpoints:
             verify: Raises `DiskDamaged` if the files differ from what was written.
 
         Raises:
+            DiskFailed: The files cannot be written.
             InvariantViolation: There was already a newer checkpoint.
         """
         position = meta.applied_index, meta.applied_term
@@ -135,7 +137,10 @@ class Checkpoints:
                 )
             checkpoint, holders = self._held.get(path, (None, 0))
             if checkpoint is None:
-                shutil.rmtree(path, ignore_errors=True)
+                try:
+                    remove_leftover(path)  # RocksDB's error for a leftover would count as damage
+                except OSError as error:
+                    raise failed(path, "making a snapshot", error) from error
                 write(path)
                 checkpoint = DirectoryCheckpoint(path, meta, verify, lambda: self._release(path))
             self._held[path] = checkpoint, holders + 1
@@ -195,7 +200,7 @@ class IncomingDirectory:
         try:
             # The directory is missing if a process died after it had installed the files.
             if self._manifest() != manifest or not self.directory.is_dir():
-                self.discard()
+                remove_leftover(self._root)
                 self.directory.mkdir(parents=True)
                 (self._root / _MANIFEST).write_bytes(manifest)
             self._files = list(files)
