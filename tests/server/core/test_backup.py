@@ -8,7 +8,7 @@ from namestore.errors import InvalidRequest
 from namestore.policy import HoldBack, Policy
 from namestore.server.core import backup, queries
 from namestore.server.core.commands import PutNamespace, Release, RequestedName, register
-from namestore.server.core.keys import META_KEY, RESTORE_KEY, events_key
+from namestore.server.core.keys import META_KEY, OUTCOME_PREFIX, RESTORE_KEY, events_key
 from namestore.server.core.values import Verdict, encode_policy
 from tests.support.lives import Life
 from tests.support.registry_driver import RegistryDriver
@@ -66,6 +66,18 @@ def test_a_restored_registry_has_the_same_state_to_the_byte(
     assert meta == original._replace(
         applied_index=meta.applied_index, revision=meta.revision, restored=meta.closure
     )
+
+
+def test_the_outcomes_of_an_old_backup_are_forgotten(life: Life) -> None:
+    registry = RegistryDriver()
+    registry.clock_ms = life.registry.clock_ms
+    registry.pass_hours(26)
+    (chunk,) = chunks_of(life)
+    registry.decide(backup.restore_command(chunk))
+    assert list(registry.state.scan(OUTCOME_PREFIX, OUTCOME_PREFIX))
+    for _ in range(3):  # each entry removes only a few
+        registry.apply()
+    assert not list(registry.state.scan(OUTCOME_PREFIX, OUTCOME_PREFIX))
 
 
 def test_chunks_are_idempotent_and_a_used_registry_is_not_restored(life: Life) -> None:
