@@ -57,3 +57,15 @@ def test_a_file_neither_speaks_for_agents_nor_adds_a_duty_beside_them(namestore:
     before = namestore.databases.report("eu", "first/server", uses={"user": ()})
     assert reconcile(namestore, "user", ROWS.copy, fix=True, databases=["eu"]).fixed == 3
     assert namestore.databases.get("eu").namespaces == before.namespaces
+
+
+def test_a_reservation_whose_confirmation_was_lost_gets_the_databases_of_its_rows(
+    tmp_path: Path,
+) -> None:
+    with restored_into(tmp_path / "node") as before:
+        before.register("user:admin", "1", ttl=3600)
+    with served_node(tmp_path / "node") as node, NameStore(node.endpoint, timeout=60) as names:
+        rows = [("admin", "1", "eu"), ("admin", "1", "us")]
+        assert not reconcile(names, "user", rows.copy, fix=True, databases=["eu", "us"]).remaining
+        (record,) = names.list()
+    assert ({record.database, record.moving_from}, record.expire_time) == ({"eu", "us"}, None)

@@ -143,6 +143,15 @@ def test_one_run_makes_a_record_list_exactly_the_copies_that_exist(
     assert listed(names, "admin") == set(rows.split(", "))
 
 
+def test_a_sharer_that_has_moved_is_released_only_after_its_new_database_is_recorded(
+    names: NameStore,
+) -> None:
+    fix(names, [("admin", "1", "eu"), ("admin", "2", "eu")], LABELS)
+    for expected in ({"1 eu", "2 eu", "2 us"}, {"1 eu", "2 us"}):
+        fix(names, [("admin", "1", "eu"), ("admin", "2", "us")], LABELS, release=True)
+        assert listed(names, "admin") == expected
+
+
 def overtaken(rows: list[Row], other_writer: Callable[[], Any]) -> RowSource:
     """Returns a source of these rows, whose second reading comes just after another writer."""
     readings = iter((lambda: None, other_writer))
@@ -196,11 +205,19 @@ def test_a_row_of_a_file_is_skipped_only_if_it_has_given_its_name_up_itself(
     assert not names.lookup("user:admin")
 
 
-def test_a_row_is_reported_if_its_name_was_imported_after_the_export(
-    names: NameStore, export: Callable[[], datetime]
+@pytest.mark.parametrize(
+    ("labels", "ttl", "is_reported"),
+    ((["us"], None, False), (["eu", "us"], None, True), (["us"], 60, True)),
+)
+def test_a_recent_name_without_a_database_protects_one_row_unless_it_expires(
+    names: NameStore,
+    export: Callable[[], datetime],
+    labels: list[str],
+    ttl: int | None,
+    is_reported: bool,
 ) -> None:
-    """The record has no database, so deleting a copy anywhere would free the name."""
     as_of = export()
-    names.register("user:admin", "1")
-    report = fix(names, [("admin", "1", "us")], ["us"], as_of=as_of)
-    assert lines(report.remaining) == [("pending", "admin", "1", "us")]
+    names.register("user:admin", "1", ttl=ttl)
+    report = fix(names, [("admin", "1", label) for label in labels], labels, as_of=as_of)
+    expected = [("pending", "admin", "1", label) for label in labels]
+    assert lines(report.remaining) == expected * is_reported

@@ -43,8 +43,8 @@ def third_copies(
     first, second, *others = databases
     problem = (
         f"A name protects one owner's rows in only two databases, here {first} and {second}. "
-        "Rename or delete this row, and repeat the run. If one of those two databases no longer "
-        "has the row, reconcile that one with --release instead."
+        "If one of these no longer has the row, reconcile it with --release. Otherwise rename or "
+        "delete this row. Then repeat this run."
     )
     return [
         Difference(Kind.WRONG_DATABASE, row.name, row.owner, record, False, problem, row.database)
@@ -54,9 +54,9 @@ def third_copies(
 
 
 def left_to_next_run(row: SourceRow, record: NameRecord | None) -> Difference:
-    """Builds the difference of a row whose name has changed for another row since it was read."""
+    """Builds the difference of a row that only a later run can record, as its name is changing."""
     problem = (
-        "The name has just changed for another row, so this one is not recorded yet. Repeat the "
-        "real run, with a new export if you use a file."
+        "The row is not recorded yet, because its name is reserved or has just changed. Repeat the "
+        "real run. If you use a file, export it again, and move any --as-of forward."
     )
     return Difference(Kind.PENDING, row.name, row.owner, record, False, problem, row.database)
