@@ -47,7 +47,9 @@ ROOT = Path(__file__).resolve().parents[1]
 SURVEYS = ROOT / "build/mutate"
 VERDICTS = "killed", "survived", "out of time", "not reached"
 EXITS = ast.Raise, ast.Return, ast.Continue, ast.Break  # the ends of guards; no rule changes them
-PYTEST_OPTIONS = "-qq", "--capture=no", "-p", "no:cacheprovider"
+# By default, all forks would share one file for their output, and pytest would load the project's
+# modules itself to rewrite their assertions, which bypasses `NewProcess`.
+PYTEST_OPTIONS = "-qq", "--capture=sys", "--assert=plain", "-p", "no:cacheprovider"
 STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 _PR_SET_CHILD_SUBREAPER = 36
 
