@@ -1,4 +1,4 @@
-// The client's window, with imitated nodes and on simulated time.
+// The client's window and the outcomes of its calls, with imitated nodes and on simulated time.
 // tests/contrib/javascript/test_package.py runs this file.
 
 import assert from "node:assert/strict";
@@ -43,13 +43,13 @@ class Nodes {
     this.#timers = t.mock.timers;
   }
 
-  client(urls = URLS) {
+  client(urls = URLS, options = {}) {
     const fetch = (url, { signal }) =>
       new Promise((done, fail) => {
         signal.addEventListener("abort", fail);
         this.#serve(new URL(url), signal).then(done, fail);
       });
-    return new Client(urls, { fetch });
+    return new Client(urls, { ...options, fetch });
   }
 
   async #serve({ href, host, pathname }, signal) {
@@ -205,6 +205,39 @@ test("a call that a proxy refuses as overloaded was not applied", async (t) => {
   nodes.respond = () => (nodes.now < 3100 ? problem(503, "OVERLOADED", "safe") : undefined);
   const outcomes = await nodes.count(begin(nodes.client(URLS[0]), 100));
   assert.deepEqual(outcomes, { "Unavailable OVERLOADED": 100 });
+});
+
+const silence = () => undefined;
+const noQuorum = () => problem(503, "NO_QUORUM", "safe");
+const ofProxy = (status) => () => answer({ status }, status);
+const broken = (code) => () => {
+  throw new TypeError("fetch failed", { cause: { code } });
+};
+
+for (const [failures, first, later, outcome] of [
+  ["no answer", silence, noQuorum, "OutcomeUnknown"],
+  ["a node's doubt", () => problem(504, "OUTCOME_UNKNOWN", "same-id"), noQuorum, "OutcomeUnknown"],
+  ["a reset", broken("ECONNRESET"), noQuorum, "OutcomeUnknown"],
+  ["a closed socket", broken("UND_ERR_SOCKET"), noQuorum, "OutcomeUnknown"],
+  ["a proxy's 502", ofProxy(502), noQuorum, "OutcomeUnknown"],
+  ["a proxy's 503", ofProxy(503), noQuorum, "OutcomeUnknown"],
+  ["a proxy's 404", ofProxy(404), noQuorum, "Unavailable NO_QUORUM"],
+  ["a proxy's 403", ofProxy(403), noQuorum, "AccessDenied"],
+  ["no answer and a 400", silence, () => problem(400, "INVALID_NAME", "never"), "OutcomeUnknown"],
+  ["no answer and a 409", silence, () => problem(409, "NOT_OWNER", "never"), "Refused NOT_OWNER"],
+]) {
+  test(`after ${failures}, a write ends as ${outcome}`, async (t) => {
+    const nodes = new Nodes(t);
+    nodes.respond = () => (nodes.calls.length === 1 ? first() : later());
+    const calls = begin(nodes.client(), 1, { timeoutMs: 1500 });
+    assert.deepEqual(await nodes.count(calls), { [outcome]: 1 });
+  });
+}
+
+test("an unknown outcome stays unknown if the token for the next attempt is missing", async (t) => {
+  const nodes = Object.assign(new Nodes(t), { respond: ofProxy(502) });
+  const client = nodes.client("https://n1", { token: () => (nodes.calls.length ? "" : "secret") });
+  assert.deepEqual(await nodes.count(begin(client, 1)), { OutcomeUnknown: 1 });
 });
 
 test("calls that their platform has dropped do not keep their places", async (t) => {
