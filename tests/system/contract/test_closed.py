@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime
 from hashlib import sha256
 from pathlib import Path
@@ -13,7 +14,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from namestore import NameStore, errors
-from namestore.admin import Comparison
+from namestore.admin import ClusterCalls, Comparison
 from namestore.cli.main import cli
 from namestore.contrib.reconcile import reconcile
 from namestore.policy import Policy
@@ -82,6 +83,20 @@ def test_the_operator_sees_why_imports_and_opens(node: ServedNode, names: NameSt
     assert not names.register("user:lost", "x")
     assert names.register("user:new", "x")
     assert run(node, "status").stderr == ""
+
+
+def test_the_cluster_stays_closed_after_a_no_or_a_yes_to_an_earlier_closure(
+    node: ServedNode, names: NameStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cluster can be closed again while the command waits for the operator's answer."""
+    (answer,) = names.cluster.status()
+    with monkeypatch.context() as patch:
+        patch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+        assert run(node, "cluster", "open", stdin="n\n").exit_code == 1
+        earlier = replace(answer, node=replace(answer.node, revision=2))
+        patch.setattr(ClusterCalls, "status", lambda _: [earlier])
+        assert run(node, "cluster", "open", stdin="y\n").exit_code == 1
+    assert names.cluster.status()[0].node.closure is not None
 
 
 def test_the_command_shows_refused_copies(node: ServedNode, names: NameStore) -> None:
