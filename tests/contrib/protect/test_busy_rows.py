@@ -203,6 +203,28 @@ def test_a_job_need_not_commit_once_for_each_of_its_rows(
     assert_agree(names, t, eu)
 
 
+def test_a_row_is_not_registered_if_its_lock_was_lost_after_a_wait(
+    names: NameStore, eu: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """PostgreSQL ends the session of a process that is frozen just there."""
+    t, watching = with_unregistered_rows(eu, 1), giving_way.Watcher.watching
+
+    @contextmanager
+    def and_freezing(watcher: giving_way.Watcher, db: Any) -> Iterator[None]:
+        eu.run("COMMIT")
+        with watching(watcher, db):
+            yield
+        eu.root.execute("SELECT pg_terminate_backend(%s)", [db.info.backend_pid])
+        eu.run(f"DELETE FROM {t}")
+        held(names, t)
+
+    monkeypatch.setattr(rows, "_WAITING_SECONDS", 0.1)
+    monkeypatch.setattr(giving_way.Watcher, "watching", and_freezing)
+    eu.run(f"BEGIN; UPDATE {t} SET seen = 1")
+    eu.try_protect(f"{t}.name")
+    assert_agree(names, t, eu)
+
+
 def test_a_wait_ends_with_a_warning_if_a_pool_has_no_second_session(
     new_site: Callable[..., Site], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -257,8 +257,10 @@ def test_neither_side_releases_the_names_of_the_other(
     assert held(names, t).keys() == {"team"}  # settled, so that it could be released
     eu.run(f"CREATE TABLE {plain} (id uuid DEFAULT gen_random_uuid(), name text)")
     eu.run(f"INSERT INTO {plain} (name) VALUES ('plain')")
+    prefixed = new_table(eu, options=("--namespace", t))  # its prefix must not end the check
     ran = eu.try_protect(f"{plain}.name", "--namespace", t, "--release")
     assert (ran.code, f"public.{t}_team.name" in ran.text) == (2, True)
+    eu.unprotect(f"{prefixed}.name")
     with pytest.raises(errors.ConfigError, match=f"public.{plain}.name"):
         shop.attached[0].reconcile(shop.metadata, fix=True, release=True)
     assert held(names, t).keys() == {"team", "plain"}

@@ -8,6 +8,8 @@ import psycopg
 import pytest
 
 from namestore import NameStore
+from namestore.contrib.protect import repairs
+from namestore.contrib.protect.install import connected
 from tests.support.eventually import eventually
 from tests.support.protected import (
     TAKEN,
@@ -193,6 +195,11 @@ def test_forced_row_security_stays_in_force_for_the_application(names: NameStore
     eu.protect(f"{t}.name")
     assert eu.run(f"UPDATE {t} SET name = 'renamed' RETURNING id") == [1]
     assert_agree(names, t, eu)
+
+    # Without that right, a comparison must fail, and not report the visible rows as all rows.
+    eu.root.execute(f"ALTER ROLE {eu.installer} NOBYPASSRLS")
+    with connected(eu.url) as db, pytest.raises(psycopg.errors.InsufficientPrivilege):
+        repairs._compare(eu.url, "", t, db, names)
 
 
 def test_the_owner_can_be_the_installer(names: NameStore, new_site: NewSite) -> None:
