@@ -131,7 +131,9 @@ def test_the_store_overrides_the_settings_of_its_client(
         alice = users.create({"username": "alice"})
         users.set(users.create({}), username="bob")
         users.delete(alice)
-    assert commands["find"]["readConcern"] == {"level": "linearizable"}
+        assert commands["find"]["readConcern"] == {"level": "linearizable"}
+        users.reconcile()  # it must not adopt a name that a failover can still undo
+        assert commands["find"]["readConcern"] == {"level": "majority"}
     for write in ("insert", "update", "delete", "commitTransaction"):
         assert commands[write]["writeConcern"] == {"w": "majority", "j": True, "wtimeout": 10_000}
 
