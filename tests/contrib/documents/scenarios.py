@@ -198,7 +198,7 @@ class _Run(Tenant):
             racing = self.scenario.fault == "race" and thread.submit(self.finish, self._job)
             self._act()
             # A competitor settles written claims, and so would hide a wrong rollback of them.
-            if self.scenario.meanwhile not in ("nothing", "the rest of a rename"):
+            if self.scenario.meanwhile not in ("nothing", "half a rename", "the rest of a rename"):
                 self._compete()
         if racing:
             racing.result()
