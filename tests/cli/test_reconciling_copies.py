@@ -123,22 +123,23 @@ def test_a_name_is_closed_until_its_last_row_is_gone(
 
 
 @pytest.mark.parametrize(
-    ("before", "rows"),
+    ("before", "rows", "read"),
     (
-        pytest.param("1 eu, 2 eu, 2 us", "1 eu, 2 us", id="a sharer's copy is gone"),
-        pytest.param("1 eu", "2 eu, 2 us", id="both copies get the name of a wrong owner"),
-        pytest.param("1 eu, 1 us", "1 eu, 1 jp", id="a copy that is gone makes room"),
+        pytest.param("1 eu, 2 eu, 2 us", "1 eu, 2 us", LABELS, id="a sharer's copy is gone"),
+        pytest.param("1 eu, 2 eu, 2 us", "1 eu, 2 us", ["eu"], id="its other copy is not read"),
+        pytest.param("1 eu", "2 eu, 2 us", LABELS, id="both copies get the name of a wrong owner"),
+        pytest.param("1 eu, 1 us", "1 eu, 1 jp", LABELS, id="a copy that is gone makes room"),
     ),
 )
 def test_one_run_makes_a_record_list_exactly_the_copies_that_exist(
-    names: NameStore, before: str, rows: str
+    names: NameStore, before: str, rows: str, read: Sequence[str]
 ) -> None:
     def table(text: str) -> list[Any]:
         return [("kept", "9", "eu"), *(("admin", *each.split()) for each in text.split(", "))]
 
     for label in LABELS:
         fix(names, table(before), [label])
-    report = fix(names, table(rows), LABELS, release=True)
+    report = fix(names, table(rows), read, release=True)
     assert {each.kind for each in report.remaining} <= set(RECORDED)
     assert listed(names, "admin") == set(rows.split(", "))
 
@@ -183,12 +184,15 @@ def test_the_slower_of_two_runs_reports_its_copy(
     assert lines(report.remaining) == [(kind, "admin", "1", "us")]
 
 
-def test_a_copy_is_reported_if_its_original_is_deleted_during_the_run(names: NameStore) -> None:
+@pytest.mark.parametrize("deleted", ("eu", "us"))
+def test_a_copy_is_reported_if_it_outlives_its_original_during_the_run(
+    names: NameStore, deleted: str
+) -> None:
     rows = [("admin", "1", "eu"), ("admin", "1", "us")]
     fix(names, rows, ["eu"])
-    source = overtaken(rows, lambda: delete(names, [rows.pop(0)]))
+    source = overtaken(rows, lambda: delete(names, [rows.pop(LABELS.index(deleted))]))
     report = reconcile(names, "user", source, fix=True, databases=["eu", "us"])
-    assert lines(report.remaining) == [("pending", "admin", "1", "us")]
+    assert lines(report.remaining) == [("pending", "admin", "1", "us")] * (deleted == "eu")
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -157,25 +158,43 @@ def test_after_a_release_the_name_of_a_lost_row_is_free_only_in_its_protected_da
     assert not write(names, PROMOTED, "again", "", "mail:file")  # a file may be incomplete
 
 
-@pytest.mark.parametrize("claimer", ("bob", "ann"))
-def test_healing_comes_back_to_a_pending_name_and_frees_none(
-    names: NameStore, claimer: str
+@pytest.mark.parametrize("obstacle", ("bob's claim", "ann's claim", "reservation", "lock"))
+def test_healing_comes_back_to_an_undecided_name_and_frees_none(
+    names: NameStore, monkeypatch: pytest.MonkeyPatch, obstacle: str
 ) -> None:
-    """The failover loses a deletion and a sign-up."""
+    """The failover loses a deletion and a sign-up. Later pages of the feed are undecided, too."""
 
     class Survivors(RowSource):
-        def of_owners(self, owners: object) -> list[SourceRow]:
-            return [SourceRow(0, "mail:a", "ann", "eu")]
+        is_locked = obstacle == "lock"
 
+        def of_owners(self, owners: Any) -> list[SourceRow]:
+            return [row for row in rows if row.owner in owners]
+
+        def locked(self, rows: Any, **_: bool) -> Any:
+            return nullcontext(((), rows) if self.is_locked else (rows, ()))
+
+    monkeypatch.setattr(databases, "_READ_MAX", 2)
+    rows = [SourceRow(0, "mail:a", "ann", "eu"), SourceRow(1, "mail:c", "cy", "eu")]
     write(names, EU, "ann", "", "mail:a")
     write(names, EU, "ann", "mail:a", "")
     write(names, EU, "lost", "", "mail:b")
-    names.claims.claim("open", owner=claimer, names=["mail:a"], **US)
-    position = 0
-    for _ in range(2):
-        position, _ = heal(names, "eu", "db/2", position, {"mail": Survivors(print)})
-        names.claims.settle(rolled_back=["open"], **US)
-    assert [each.owner for each in names.list()] == ["ann", "lost"]
+    write(names, EU, "cy", "", "mail:c")
+    write(names, EU, "cy", "mail:c", "")
+    for row in rows:
+        if obstacle == "reservation":
+            names.register(row.name, "bob", ttl=3600)
+        elif obstacle != "lock":
+            claimer = "bob" if "bob" in obstacle else row.owner
+            names.claims.claim(row.owner, owner=claimer, names=[row.name], **US)
+    source = Survivors(print)
+    position, _ = heal(names, "eu", "db/2", 0, {"mail": source})
+
+    source.is_locked = False
+    names.claims.settle(rolled_back=["ann", "cy"], **US)
+    for row in rows if obstacle == "reservation" else ():
+        names.release(row.name, "bob")
+    heal(names, "eu", "db/2", position, {"mail": source})
+    assert [each.owner for each in names.list()] == ["ann", "lost", "cy"]
 
 
 def test_a_lost_copy_leaves_the_name_with_its_original(names: NameStore) -> None:
