@@ -71,10 +71,23 @@ def test_a_row_without_an_original_claims_its_name_as_usual(names: MemoryStore) 
     names.register("user:carol", str(reserver := uuid4()), ttl=60)
     with name_options(from_database="eu"):
         User.objects.using("other").create(uid=reserver, username="carol")
+        User.objects.using("other").create(id=9, username="david")
         for refused in ("alice", "admin", "a\0b"):
             with pytest.raises(NameRefused):
                 User.objects.using("other").create(username=refused)
-    assert places(names) == {"user:alice": "eu", "user:bobby": "us", "user:carol": "us"}
+    arrived = dict.fromkeys(("user:bobby", "user:carol", "user:david"), "us")
+    assert places(names) == {"user:alice": "eu", **arrived}
+
+
+def test_a_rename_is_no_copy_and_gives_up_its_old_name(names: MemoryStore) -> None:
+    original = User.objects.create(username="alice")
+    with bypass():
+        twin = User.objects.using("other").create(uid=original.uid, username="bobby")
+    call_command("namestore_reconcile", "--fix", verbosity=0)
+    twin.username = "alice"
+    with name_options(from_database="eu"), pytest.raises(NameRefused):
+        twin.save()
+    assert places(names) == {"user:alice": "eu", "user:bobby": "us"}
 
 
 def test_the_original_must_be_recorded_in_from_database(names: MemoryStore) -> None:

@@ -86,8 +86,12 @@ def test_sqlite_without_syncs_and_a_sweep_in_a_transaction_are_refused(
 ) -> None:
     site = Site(databases.new("sqlite"), namestore, stack, poolclass=sa.NullPool)
     stack.enter_context(pytest.MonkeyPatch.context()).setattr(_test_registries, "OPEN", [])
-    with site.begin(Page(name="home")) as session, pytest.raises(ConfigError, match="inside a tr"):
-        Claims(namestore, "eu").sweep(Connection(session.connection()))
+    with site.begin(Page(name="home")) as session:
+        claims, connection = Claims(namestore, "eu"), Connection(session.connection())
+        with pytest.raises(ConfigError, match="inside a tr"):
+            claims.sweep(connection)
+        claims.finish(connection, [each.claim_id for each in namestore.claims.list()])
+    assert site.held() == []
     sa.event.listen(site.engine, "connect", lambda own, _: own.execute("PRAGMA synchronous = OFF"))
     assert_refused(site, "PRAGMA synchronous")
 
