@@ -101,11 +101,15 @@ def test_one_save_anonymises_and_the_old_name_leads_nowhere(names: MemoryStore) 
 def test_a_slug_is_generated_when_its_row_enters(names: MemoryStore) -> None:
     first, second = (Draft.objects.create(title="Hello", stars=2) for _ in range(2))
     assert (first.slug, held(names)) == ("", [])
+    outdated = Draft.objects.get(pk=first.pk)
     first.stars = second.stars = 10  # as a text, it would be less than 9
     second.save()
     first.save(update_fields=["stars"])
     first.refresh_from_db()
     assert (first.slug, held(names)) == ("hello-2", ["post:hello", "post:hello-2"])
+    change(first, slug="chosen")
+    change(outdated, stars=11)  # its own slug is still empty
+    assert held(names) == ["post:chosen", "post:hello"]
 
 
 def test_a_slug_comes_from_the_function_of_its_field_and_is_no_route() -> None:

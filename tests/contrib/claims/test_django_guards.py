@@ -12,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connection, connections, models
 from django.db.models import Count, F
 from django.db.models.functions import Lower
-from django.db.models.signals import pre_delete
+from django.db.models.signals import post_delete, pre_delete
 from django.db.transaction import atomic
 from django.test.utils import isolate_apps
 
@@ -95,21 +95,26 @@ def test_a_bulk_insert_is_refused_also_for_rows_without_names() -> None:
 
 @pytest.mark.mysql_too
 def test_a_deletion_without_signals_is_refused(names: MemoryStore) -> None:
-    user = User.objects.create(username="ann")
+    def delete_batch(*rows: User) -> None:
+        models.sql.DeleteQuery(User).delete_batch([row.pk for row in rows], "default")
+
+    user, other = (User.objects.create(username=each) for each in ("ann", "bob"))
     folder = Folder.objects.create()
     for slug in ("", "hello"):
         Reply.objects.create(folder=folder, slug=slug)
     refuse(lambda: Person.objects.all()._raw_delete("default"))
     with atomic():
         pre_delete.send(User, instance=user, using="default")
-        refuse(lambda: User.objects.all()._raw_delete("default"))
+        refuse(lambda: User.objects.all()._raw_delete("default"), lambda: delete_batch(user, other))
+        post_delete.send(User, instance=user, using="default")
+        refuse(lambda: delete_batch(user))
     refuse(
-        lambda: models.sql.DeleteQuery(User).delete_batch([user.pk], "default"),
+        lambda: delete_batch(user),
         lambda: Reply.objects.filter(folder__path="")._raw_delete("default"),
-        lambda: Account.objects.get().delete(),
+        lambda: Account.objects.get(login="ann").delete(),
     )
     folder.delete()
-    assert held(names) == ["user:ann"]
+    assert held(names) == ["user:ann", "user:bob"]
 
 
 @pytest.mark.parametrize("database_url", SERVERS, indirect=True)
