@@ -140,6 +140,28 @@ def test_a_cascade_that_is_added_to_a_finished_class_is_refused(namestore: Memor
     engine.dispose()
 
 
+def test_a_listener_that_is_older_than_the_class_is_refused_too(namestore: MemoryStore) -> None:
+    class Own(DeclarativeBase):
+        id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+
+    @sa.event.listens_for(Own, "after_insert", propagate=True)
+    def rename(mapper: Any, connection: sa.Connection, _target: Any) -> None:
+        connection.execute(sa.update(mapper).values(name="other"))
+
+    class Kiosk(Own):
+        __tablename__ = "kiosks"
+        name = unique_name("shop", sa.String(30))
+
+    engine = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+    Own.metadata.create_all(engine)
+    attach(engine, namestore, database="eu")
+    with Session(engine) as session:
+        session.add(Kiosk(name="acme"))
+        with pytest.raises(InvalidRequest, match="without the registry"):
+            session.flush()
+    engine.dispose()
+
+
 def test_statements_that_keep_their_values_elsewhere_are_refused(
     namestore: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
