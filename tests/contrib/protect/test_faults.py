@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 
 import psycopg
 import pytest
@@ -65,8 +66,22 @@ def test_without_the_registry_only_changes_of_names_fail(
 ) -> None:
     site = new_site()
     site.start_agents("--timeout", "2")
-    t, victim = new_table(site), site.connect()
+    t = new_table(site)
     eventually(lambda: outcome(site.app, f"INSERT INTO {t} (name) VALUES ('old')") == "ok", "a row")
+
+    def abandoned() -> float:
+        return site.agents[0].metric('namestore_agent_calls_total{result="abandoned"}')
+
+    def abandons_a_call(end: str, code: str, before: float) -> bool:
+        """A busy agent can see the database hang up before it begins the call, and counts none."""
+        victim = site.connect()
+        pid = victim.info.backend_pid
+        writing = pool.submit(outcome, victim, f"UPDATE {t} SET name = '{end}'")
+        eventually(site.waits_for_agent, "a call of the agent")
+        site.root.execute(f"SELECT pg_{end}_backend({pid})")
+        assert writing.result() == code
+        return abandoned() > before
+
     with paused(cluster), ThreadPoolExecutor() as pool:
         site.run(f"UPDATE {t} SET seen = 1")
         assert site.fails(f"DELETE FROM {t}") == UNAVAILABLE
@@ -74,14 +89,9 @@ def test_without_the_registry_only_changes_of_names_fail(
         site.agents[0].kill()
         site.start_agents("--timeout", "60")
         assert site.fails(f"SET statement_timeout = 2000; UPDATE {t} SET name = 'a'") == "57014"
+        eventually(abandoned, "the database did not wait")
         for end, code in (("cancel", "57014"), ("terminate", "57P01")):
-            pid = victim.info.backend_pid
-            writing = pool.submit(outcome, victim, f"UPDATE {t} SET name = '{end}'")
-            eventually(site.waits_for_agent, "a call of the agent")
-            site.root.execute(f"SELECT pg_{end}_backend({pid})")
-            assert writing.result() == code
-        abandoned = 'namestore_agent_calls_total{result="abandoned"}'
-        eventually(lambda: site.agents[0].metric(abandoned) == 3, "the database did not wait")
+            eventually(partial(abandons_a_call, end, code, abandoned()), f"a call ends by {end}")
         assert not site.links_of(site.app)
     site.run(f"INSERT INTO {t} (name) VALUES ('a'), ('cancel'), ('terminate')")
     assert_agree(names, t, site)
