@@ -14,6 +14,8 @@ from typing import Any
 import pytest
 
 from namestore import NameStore, testing
+from namestore.api.limits import CLAIMS_MAX
+from namestore.client.values.claims import RequestedClaim
 from namestore.contrib.reconcile import Kind, Report, reconcile
 from namestore.contrib.reconcile._source import RowSource
 
@@ -56,13 +58,16 @@ def lines(differences: Iterable[Any]) -> list[tuple[str, str, str | None, str]]:
 
 
 def delete(names: NameStore, rows: Sequence[Row]) -> None:
-    committed: dict[str, list[str]] = {}
-    for name, owner, label in rows:
-        claim_id = f"{name}.{owner}.{label}"
-        names.claims.claim(claim_id, label, owner, old_name=f"user:{name}")
-        committed.setdefault(label, []).append(claim_id)
-    for label, claim_ids in committed.items():
-        names.claims.settle(label, committed=claim_ids)
+    for label in LABELS:
+        claims = [
+            RequestedClaim(f"{name}.{owner}.{label}", owner, old_name=f"user:{name}")
+            for name, owner, database in rows
+            if database == label
+        ]
+        for start in range(0, len(claims), CLAIMS_MAX):
+            names.claims.claim_all(label, claims[start : start + CLAIMS_MAX])
+        if claims:
+            names.claims.settle(label, committed=[each.claim_id for each in claims])
 
 
 def listed(names: NameStore, local_part: str) -> set[str]:
