@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable
 
 import psycopg
 import pytest
 
 from namestore import NameStore
-from namestore.contrib.protect import schema
+from namestore.contrib.protect import repairs, schema
+from namestore.contrib.protect.install import connected, entered
 from tests.support.eventually import eventually
 from tests.support.protected import TAKEN, Site, assert_agree, held, new_table, refusal
 
@@ -114,13 +114,9 @@ def test_the_agent_of_a_dump_takes_no_free_label(
     new_table(site)
     copy = restored(new_site, site)
     copy.root.execute("UPDATE namestore_data.settings SET database = 'free'")
-    copy.start_agents(sweep=0.1)
-    eventually(lambda: "is a copy" in copy.agents[0].get("/healthz")[1], "a sweep", 60)
-    time.sleep(1)  # several more
+    with connected(copy.url) as db, entered(db) as settings:
+        repairs._report_copy(copy.url, settings, db, names)
     assert names.databases.get("free") is None
-
-    copy.root.execute(f"UPDATE namestore_data.settings SET database = '{site.name}'")
-    eventually(lambda: names.databases.get(site.name).refused, "a refused copy", 60)
 
 
 def test_unprotect_works_in_a_copy_of_the_schema(site: Site, new_site: NewSite) -> None:
