@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
@@ -91,6 +92,20 @@ def test_a_bulk_insert_is_refused_also_for_rows_without_names() -> None:
     )
     with pytest.raises(InvalidRequest, match=r"save\(\).*protect"):
         User.objects.bulk_create([User(username="ann")], ignore_conflicts=True)
+
+
+@isolate_apps("tests.contrib.claims.django_site")
+def test_the_sql_of_a_package_cannot_write_an_owner_or_a_name_through_any_model() -> None:
+    """Packages such as django-pgbulk build their own statements, but let fields prepare values."""
+
+    class Tag(models.Model):
+        slug = UniqueNameField(namespace="tag", primary_key=True, max_length=9)
+
+        class Meta:
+            app_label = "django_site"
+
+    for model, name in ((User, "uid"), (Account, "login"), (Tag, "slug")):
+        refuse(partial(model._meta.get_field(name).get_db_prep_save, uuid4().hex, connection))
 
 
 @pytest.mark.mysql_too
