@@ -234,6 +234,8 @@ def in_parallel(
     step: str, work: Callable[[Any], Any], tasks: list[Any], jobs: int
 ) -> Iterator[Any]:
     """Yields the results as they come, and shows the progress."""
+    if not tasks:
+        return
     global _work  # the workers inherit it, since pytest's objects cannot be pickled
     _work = work
     started = shown = time.monotonic()
@@ -419,10 +421,12 @@ class Mutation(Runner):
         """Takes the place of pytest's own loop, unless that has errors of collecting to report."""
         if session.testsfailed:
             return None
+        if not self.items:
+            print("none of the chosen tests can import the module; choose others with TESTS=")
+            return True
         # A test may import the module later, but its functions must exist before they are replaced.
         module = self.file.relative_to(ROOT).with_suffix("").as_posix().removesuffix("/__init__")
-        if self.items:
-            __import__(module.replace("/", "."))
+        __import__(module.replace("/", "."))
         self.import_tracer.stop()
         self.import_lines = set(self.import_tracer.get_data().lines(str(self.file)) or ())
         self.functions = [
@@ -576,7 +580,13 @@ def main() -> int:
     file = (ROOT / path).resolve()
     if not file.is_file() or not file.is_relative_to(ROOT / "namestore"):
         parser.error("name a module, as in: make mutate FILE=namestore/server/core/conflicts.py")
-    run = Mutation(file, lines_of(file, parts.split(",") if parts else []), options)
+    if options.jobs < 1:
+        parser.error("the number of jobs must be at least 1")
+    chosen = parts.split(",") if parts else []
+    for part in chosen:
+        if not lines_of(file, [part]):
+            parser.error(f"{part!r} is no function, class or range of lines with code in {path}")
+    run = Mutation(file, lines_of(file, chosen), options)
     if not run.mutants:
         parser.error(f"no rule of tools/mutate.rules matches {options.file}; choose another part")
 
@@ -586,7 +596,7 @@ def main() -> int:
     print(f"{len(run.mutants)} mutants; collecting the tests")
     for number in STOP_SIGNALS:
         signal.signal(number, _stop_once)
-    with leaving_nothing():
+    with leaving_nothing(), suppress(KeyboardInterrupt):
         pytest.main([*PYTEST_OPTIONS, *options.tests], plugins=[run])
     return 0 if run.counts.total() == len(run.mutants) else 1
 
