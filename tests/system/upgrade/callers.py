@@ -1,8 +1,8 @@
 """Calls until its input ends. Its arguments are ENDPOINTS NAME RATE TIMEOUT FILE.
 
 If the nodes require a token, environment variables name its file, as for `namestore-cli`.
-The callers use the client of the imported release. They print failed calls, and write their history
-to the file at the end.
+The callers use the client of the imported release. They print failed calls. They create the file
+when they begin, and write their history to it at the end.
 """
 
 from __future__ import annotations
@@ -116,6 +116,7 @@ async def main() -> None:
     timeout = float(seconds)
     history, stop = History(time.monotonic), threading.Event()
     async with aio.NameStore(endpoints, timeout=timeout, **Credentials().arguments()) as store:
+        await asyncio.to_thread(Path(path).touch)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(Load(store, history, name, int(rate)).run(stop))
             tasks.create_task(asyncio.to_thread(live_on, endpoints, name, timeout, stop))

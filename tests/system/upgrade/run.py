@@ -58,6 +58,8 @@ class Run:
             for number, release in enumerate(releases)
         ]
         try:
+            # On a busy machine, starting Python can take longer than the whole first change.
+            wait(lambda: all(each.has_started() for each in callers), "the callers have started")
             self.begin("nothing changes")
             time.sleep(self.calm_seconds)
             yield
@@ -100,6 +102,10 @@ class _Callers:
                 stderr=log,
                 env=environment_of(cluster),
             )
+
+    def has_started(self) -> bool:
+        """Whether the calls have begun, or the process has failed, which `heard` reports."""
+        return self._heard.exists() or self._process.poll() is not None
 
     def stop(self) -> None:
         """Tells the callers to make no more calls."""
