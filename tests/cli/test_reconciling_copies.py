@@ -15,6 +15,7 @@ import pytest
 
 from namestore import NameStore, testing
 from namestore.api.limits import CLAIMS_MAX
+from namestore.client.batches import batches
 from namestore.client.values.claims import RequestedClaim
 from namestore.contrib.reconcile import Kind, Report, reconcile
 from namestore.contrib.reconcile._source import RowSource
@@ -64,8 +65,8 @@ def delete(names: NameStore, rows: Sequence[Row]) -> None:
             for name, owner, database in rows
             if database == label
         ]
-        for start in range(0, len(claims), CLAIMS_MAX):
-            names.claims.claim_all(label, claims[start : start + CLAIMS_MAX])
+        for batch in batches(claims, CLAIMS_MAX):
+            names.claims.claim_all(label, batch)
         if claims:
             names.claims.settle(label, committed=[each.claim_id for each in claims])
 
