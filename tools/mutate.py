@@ -435,6 +435,9 @@ class Mutation(Runner):
             if type(each) is FunctionType and each.__code__.co_filename == str(self.file)
         ]
         gc.freeze()  # or the collector of each fork would touch, and so copy, all memory
+        # Only now: a Ctrl-C can get lost during the imports, and then a second one must still work.
+        for number in STOP_SIGNALS:
+            signal.signal(number, _stop_once)
         try:
             self.survey_all()
             self.judge_all()
@@ -594,8 +597,6 @@ def main() -> int:
     os.environ["HYPOTHESIS_PROFILE"] = "quick"
     sys.stdout.reconfigure(line_buffering=True)
     print(f"{len(run.mutants)} mutants; collecting the tests")
-    for number in STOP_SIGNALS:
-        signal.signal(number, _stop_once)
     with leaving_nothing(), suppress(KeyboardInterrupt):
         pytest.main([*PYTEST_OPTIONS, *options.tests], plugins=[run])
     return 0 if run.counts.total() == len(run.mutants) else 1
