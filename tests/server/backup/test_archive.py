@@ -84,6 +84,14 @@ async def test_the_key_applies_at_both_addresses_of_an_archive(
         await letters_at(with_key, 1)
 
 
+async def test_lost_and_found_at_the_top_of_a_volume_is_no_archive(
+    archive: Archive, tmp_path: Path
+) -> None:
+    await archive.write_base(chunks_at(1, "a"), {})
+    (tmp_path / "lost+found").mkdir()
+    assert [each.cluster_id for each in await archives(tmp_path.as_uri())] == ["cluster"]
+
+
 async def test_an_old_base_under_a_newer_name_is_refused(archive: Archive, tmp_path: Path) -> None:
     await archive.write_base(chunks_at(1, "a"), {})
     (base,) = (tmp_path / "cluster").glob("bases/*")
