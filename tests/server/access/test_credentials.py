@@ -164,7 +164,7 @@ async def test_a_removed_token_is_refused_without_a_reload_or_another_call(
     monkeypatch.setattr(time, "monotonic", lambda: monotonic() + 2)
     if is_streaming:
         with pytest.raises(Unauthenticated):
-            caller.check_caller(True)
+            await caller.check_caller(True)
     with pytest.raises(Unauthenticated):
         await file.callers.identify(Credentials("page"))
 
@@ -191,7 +191,7 @@ async def test_an_open_stream_notices_a_withdrawn_key_without_other_calls(
 
     async def has_ended() -> bool:
         with suppress(Unauthenticated):
-            caller.check_caller(True)
+            await caller.check_caller(True)
             return False
         return True
 
