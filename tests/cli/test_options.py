@@ -6,10 +6,14 @@ import json
 import re
 from pathlib import Path
 
+import click
 import pytest
+from click.testing import CliRunner
 
 from namestore.cli.main import cli
 from namestore.cli.options import LOCAL_CLUSTER
+from namestore.localcluster._cli import cli as local_cluster
+from namestore.server.main import main as server
 from tests.cli.conftest import Run
 from tests.support.observed_store import ObservedStore
 
@@ -80,8 +84,12 @@ def test_help_lists_every_command_under_a_heading_with_names_first(run: Run) -> 
     ("arguments", "words"),
     (
         # An unset variable of a script must not make a registry of the working directory.
-        (("--data-dir", "", "list"), "the path is empty"),
-        (("list", "--data-dir="), "the path is empty"),
+        (("--data-dir", "", "list"), "it is empty"),
+        (("list", "--data-dir="), "it is empty"),
+        # Nor may it mean "all", or "nobody".
+        (("erase", "--owner", "ann", "--namespace", "", "--yes"), "it is empty"),
+        (("--owner", "", "reconcile", "user", "-", "--fix"), "it is empty"),
+        (("cluster", "open", "--without", "", "--without", "eu"), "it is empty"),
         (("--endpoints", "a:1", "list", "--data-dir", "names"), "cannot be used together"),
         (("--data-dir", "names", "list", "--endpoints", "a:1"), "cannot be used together"),
         *((("--timeout", each, "list"), "--timeout") for each in ("nan", "inf", "-inf", "1e999")),
@@ -95,3 +103,25 @@ def test_an_invalid_option_is_a_usage_error(
     assert result.exit_code == 2
     assert words in result.stderr
     assert store.targets == []
+
+
+def test_a_payload_and_a_title_may_be_empty(run: Run, store: ObservedStore) -> None:
+    store.holds("user:a", "", b"old")
+    assert run("update", "user:a", "--payload", "").exit_code == 0
+    assert store.records["user:a"].payload == b""
+    assert run("slug", "post:", "--title", "").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("program", "arguments"),
+    (
+        (server, ("--restore", "", "--config", "missing.toml")),
+        (local_cluster, ("status", "--dir", "")),
+        (local_cluster, ("hosts", "--dir", "", "list")),
+    ),
+)
+def test_the_other_programs_refuse_an_empty_option(
+    program: click.Command, arguments: tuple[str, ...]
+) -> None:
+    result = CliRunner().invoke(program, arguments)
+    assert (result.exit_code, "it is empty" in result.stderr) == (2, True)
