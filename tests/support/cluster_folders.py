@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.programs import run_program
+from tests.support.strict_cluster import made_strict, without_rights_of_root
 
 BIN = Path(sys.executable).parent
 _REGISTER = """
@@ -35,6 +36,7 @@ class ClusterFolders(ExitStack):
         self.path, self.prod = path, path / "prod"
         self.hosts: dict[str, str] = {}
         self.nodes: dict[str, subprocess.Popen[bytes]] = {}
+        self._before_server: tuple[str, ...] = ()
         # The ports are fixed, so other test runs need other addresses.
         self._network = f"127.{random.randint(1, 250)}.{random.randint(1, 250)}"
         self._clean = {k: v for k, v in os.environ.items() if not k.startswith("NAMESTORE_")}
@@ -44,8 +46,11 @@ class ClusterFolders(ExitStack):
         """Returns the address of a machine."""
         return f"{self._network}.{number}"
 
-    def create(self, count: int, *options: str) -> str:
-        """Runs `cluster init`, and copies each node's folder. Returns the output."""
+    def create(self, count: int, *options: str, strict: bool = False) -> str:
+        """Runs `cluster init`, and copies each node's folder. Returns the output.
+
+        With `strict`, the cluster gets the further options of `made_strict`.
+        """
         self.hosts = {f"n{number}": self.address(number) for number in range(1, count + 1)}
         first_place = self.path / "first place"
         command = "cluster", "init", first_place, *self.hosts.values(), *options
@@ -53,6 +58,9 @@ class ClusterFolders(ExitStack):
         assert created.returncode == 0, created.stderr
         # Nothing may depend on the place where the files were created.
         first_place.rename(self.prod)
+        if strict:
+            self._before_server = without_rights_of_root()
+            self.enter_context(made_strict(self.prod))
         for node_id in self.hosts:
             self.copy(node_id)
         return created.stdout + created.stderr
@@ -68,7 +76,7 @@ class ClusterFolders(ExitStack):
         command = [BIN / "namestore-server", "--config", "cluster.toml", "--node", node_id]
         with (self.path / f"{node_id}.log").open("a") as log:
             process = subprocess.Popen(
-                [*command, *options],
+                [*self._before_server, *command, *options],
                 cwd=self.machine_of(node_id),
                 env=self._clean,
                 stdout=log,

@@ -20,13 +20,17 @@ from namestore.server.backup.archive import archives
 from tests.support.cluster import SERVE_SECONDS, logs_of_failures, running_cluster
 from tests.support.eventually import eventually
 from tests.support.programs import run_program
+from tests.support.strict_cluster import StrictCluster
 
 pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.full
 def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> None:
-    """It keeps the names that reached it. The other nodes join without their old data."""
+    """It keeps the names that reached it. The other nodes join without their old data.
+
+    Unlike those of the other recoveries, this cluster has no TLS, no tokens and no backup.
+    """
     with running_cluster(tmp_path / "cluster") as cluster:
         with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names:
             for number in range(20):
@@ -67,19 +71,19 @@ def test_the_survivor_of_a_lost_majority_can_recover_alone(tmp_path: Path) -> No
 
 
 @pytest.mark.full
-def test_nodes_from_disk_snapshots_start_closed(tmp_path: Path) -> None:
-    with running_cluster(tmp_path / "cluster") as cluster, cluster.connect("n1", "n2") as names:
-        for node_id in cluster.node_ids:
-            cluster.kill(node_id)
-        closed = [*SERVER_COMMAND, "--closed"]
-        first = cluster.process("n1")
+def test_nodes_from_disk_snapshots_start_closed(strict: StrictCluster) -> None:
+    with strict.connect("n1", "n2") as names:
+        for node_id in strict.node_ids:
+            strict.kill(node_id)
+        closed = [*strict.command, "--closed"]
+        first = strict.process("n1")
         first.start(closed)
         eventually(lambda: "not_closed_yet" in first.log_tail(100), "it waits for a majority", 60)
-        assert cluster.statuses() == {}
-        cluster.stop("n1")
+        assert strict.statuses() == {}
+        strict.stop("n1")
         for node_id in ("n1", "n2"):
-            cluster.process(node_id).start(closed)
-        cluster.wait_until_serving("n1", "n2", timeout=SERVE_SECONDS)
+            strict.process(node_id).start(closed)
+        strict.wait_until_serving("n1", "n2", timeout=SERVE_SECONDS)
         with pytest.raises(ClusterClosed, match="started with --closed"):
             names.register("user:lost", timeout=2)
         names.cluster.open(timeout=SERVE_SECONDS)
@@ -101,58 +105,50 @@ def _archived_revision(url: str) -> int:
 
 
 @pytest.mark.full
-def test_a_restored_cluster_rejects_nodes_of_the_old_one(tmp_path: Path) -> None:
+def test_a_restored_cluster_rejects_nodes_of_the_old_one(strict: StrictCluster) -> None:
     """The restored cluster serves waiting callers only after it has the names of the backup."""
-    backups = tmp_path / "backups"
-    backups.mkdir()
-    with running_cluster(tmp_path / "cluster", start=False) as cluster:
-        file = cluster.config_path
-        file.write_text(f'{file.read_text()}\n[backup]\nto = "{backups.as_uri()}"\n')
-        cluster.start()
-        cluster.wait_until_serving(timeout=SERVE_SECONDS)
-        with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names:
-            names.register("user:ann", owner="a", request_id=b"once")
-            names.register("user:bob", owner="b")
-            names.release("user:bob", owner="b")
-            records, history = list(names.list()), names.history("user:bob").holdings
-        eventually(lambda: _archived_revision(backups.as_uri()) == 3, "the backup has everything")
-        command = [*SERVER_COMMAND, "--restore", backups.as_uri()]
-        first = NodeProcess("n1", cluster.path, command)
-        for node_id in cluster.node_ids:
-            cluster.kill(node_id)
-        first.start()
-        eventually(lambda: first.pid is None, "a node with data refuses a backup")
-        assert first.exit_code == EXIT_STORAGE
-        for node_id in cluster.node_ids:
-            data = cluster.config.node(node_id).data_dir
-            data.rename(data.with_name(f"old-{node_id}"))
-        cluster.start()  # as a supervisor would
-        eventually(lambda: "contains a backup" in first.log_tail(100), "no new cluster begins")
-        cluster.kill("n1")
-        first.start()
-        with NameStore(cluster.endpoints, timeout=SERVE_SECONDS) as names:
-            assert names.lookup("user:ann")
-            names.cluster.open()
-            assert not names.register("user:ann", owner="x")
-            for other in map(cluster.config.node, ("n2", "n3")):
-                names.cluster.add_member(other.id, other.raft, other.grpc, timeout=SERVE_SECONDS)
-            assert list(names.list()) == records
-            path = cluster.path
-            eventually(lambda: not list(path.glob("*.temporary-*")), "the disk is tidied up")
-            assert names.history("user:bob").holdings == history
-            assert names.register("user:ann", owner="a", request_id=b"once")
-            with pytest.raises(InvalidRequest):
-                names.register("user:ann", owner="x", request_id=b"once")
-        cluster.kill("n3")
-        data = cluster.config.node("n3").data_dir
-        data.rename(data.with_name("new-n3"))
-        data.with_name("old-n3").rename(data)
-        cluster.start("n3")
-        eventually(
-            lambda: "belongs to cluster" in cluster.process("n3").log_tail(100), "it stays out"
-        )
-        first.signal(signal.SIGKILL)
-        first.wait_gone(SERVE_SECONDS)
+    backups = strict.backups
+    with strict.connect(timeout=SERVE_SECONDS) as names:
+        names.register("user:ann", owner="a", request_id=b"once")
+        names.register("user:bob", owner="b")
+        names.release("user:bob", owner="b")
+        records, history = list(names.list()), names.history("user:bob").holdings
+    eventually(lambda: _archived_revision(backups.as_uri()) == 3, "the backup has everything")
+    command = [*strict.command, "--restore", backups.as_uri()]
+    first = NodeProcess("n1", strict.path, command)
+    for node_id in strict.node_ids:
+        strict.kill(node_id)
+    first.start()
+    eventually(lambda: first.pid is None, "a node with data refuses a backup")
+    assert first.exit_code == EXIT_STORAGE
+    for node_id in strict.node_ids:
+        data = strict.config.node(node_id).data_dir
+        data.rename(data.with_name(f"old-{node_id}"))
+    strict.start()  # as a supervisor would
+    eventually(lambda: "contains a backup" in first.log_tail(100), "no new cluster begins")
+    strict.kill("n1")
+    first.start()
+    with strict.connect(timeout=SERVE_SECONDS) as names:
+        assert names.lookup("user:ann")
+        names.cluster.open()
+        assert not names.register("user:ann", owner="x")
+        for other in map(strict.config.node, ("n2", "n3")):
+            names.cluster.add_member(other.id, other.raft, other.grpc, timeout=SERVE_SECONDS)
+        assert list(names.list()) == records
+        path = strict.path
+        eventually(lambda: not list(path.glob("*.temporary-*")), "the disk is tidied up")
+        assert names.history("user:bob").holdings == history
+        assert names.register("user:ann", owner="a", request_id=b"once")
+        with pytest.raises(InvalidRequest):
+            names.register("user:ann", owner="x", request_id=b"once")
+    strict.kill("n3")
+    data = strict.config.node("n3").data_dir
+    data.rename(data.with_name("new-n3"))
+    data.with_name("old-n3").rename(data)
+    strict.start("n3")
+    eventually(lambda: "belongs to cluster" in strict.process("n3").log_tail(100), "it stays out")
+    first.signal(signal.SIGKILL)
+    first.wait_gone(SERVE_SECONDS)
 
 
 @pytest.mark.full

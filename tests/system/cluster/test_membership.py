@@ -13,13 +13,14 @@ import pytest
 
 from namestore import NameStore, errors
 from namestore.localcluster import LocalCluster
-from namestore.localcluster._process import SERVER_COMMAND, NodeProcess
+from namestore.localcluster._process import NodeProcess
 from namestore.server import EXIT_REMOVED
 from tests.support.callers import Load
-from tests.support.cluster import SERVE_SECONDS, endpoints_of, judge, running_cluster
+from tests.support.cluster import SERVE_SECONDS, endpoints_of, finish, judge, running_cluster
 from tests.support.eventually import eventually
 from tests.support.history import History
 from tests.support.programs import run_program
+from tests.support.strict_cluster import StrictCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
@@ -135,47 +136,48 @@ def test_only_one_membership_change_runs_at_a_time(cluster: LocalCluster, histor
     _finish(cluster, history)
 
 
-def _rejoin(cluster: LocalCluster, node_id: str) -> NodeProcess:
+def _rejoin(cluster: StrictCluster, node_id: str) -> NodeProcess:
     cluster.process(node_id).pid_path.unlink(missing_ok=True)
-    command = (*SERVER_COMMAND, REJOIN, "--yes")
+    command = (*cluster.command, REJOIN, "--yes")
     process = NodeProcess(node_id, cluster.path, command)
     process.start()
     return process
 
 
-def _refused(cluster: LocalCluster, node_id: str, options: Sequence[str] = ()) -> int:
+def _refused(cluster: StrictCluster, node_id: str, options: Sequence[str] = ()) -> int:
     """The exit code of a refused rejoin."""
     config = cluster.process(node_id).config_path
-    command = [*SERVER_COMMAND, "--config", str(config), "--node", node_id, REJOIN, *options]
+    command = [*cluster.command, "--config", str(config), "--node", node_id, REJOIN, *options]
     return run_program(*command, stdin=subprocess.DEVNULL).returncode
 
 
 def test_an_emptied_node_neither_votes_nor_serves_until_it_rejoins(
-    cluster: LocalCluster, history: History
+    strict: StrictCluster, history: History
 ) -> None:
     """It says why. The documented command brings it back, even if it is interrupted."""
-    with Load(endpoints_of(cluster, ["n1", "n3"]), history) as load:
+    access = strict.credentials.arguments()
+    with Load(endpoints_of(strict, ["n1", "n3"]), history, access=access) as load:
         load.wait_for_answers(20)
-        cluster.kill("n2")
-        shutil.rmtree(cluster.path / "n2")
-        cluster.start("n2")
-        cluster.wait_until_answering("n2")
-        eventually(lambda: any(REJOIN in each for each in _warnings(cluster, "n2")), "it says why")
+        strict.kill("n2")
+        shutil.rmtree(strict.path / "n2")
+        strict.start("n2")
+        strict.wait_until_answering("n2")
+        eventually(lambda: any(REJOIN in each for each in _warnings(strict, "n2")), "it says why")
         load.wait_for_answers(20)
-        assert not cluster.statuses()["n2"].serving
-        assert _refused(cluster, "n2", ["--yes"]) == 3, "it runs"
-        cluster.kill("n2")
-        assert _refused(cluster, "n2") == 2, "nobody confirmed it"
+        assert not strict.statuses()["n2"].serving
+        assert _refused(strict, "n2", ["--yes"]) == 3, "it runs"
+        strict.kill("n2")
+        assert _refused(strict, "n2") == 2, "nobody confirmed it"
 
-        first = _rejoin(cluster, "n2")
+        first = _rejoin(strict, "n2")
         eventually(lambda: "rejoin.wiped" in first.log_tail(), "its data is wiped")
         first.signal(signal.SIGKILL)
         first.wait_gone(SERVE_SECONDS)
-        again = _rejoin(cluster, "n2")
-        cluster.wait_until_serving("n2", timeout=SERVE_SECONDS)
+        again = _rejoin(strict, "n2")
+        strict.wait_until_serving("n2", timeout=SERVE_SECONDS)
         load.wait_for_answers(20)
-    with NameStore(endpoints_of(cluster, FOUNDERS)) as store:
+    with strict.connect() as store:
         assert _voters(store) == FOUNDERS
-    _finish(cluster, history)
+    finish(strict, history)
     again.signal(signal.SIGTERM)
     assert again.wait_gone(SERVE_SECONDS)
