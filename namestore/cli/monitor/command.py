@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @command("monitor")
 @click.option("--dry-run", is_flag=True, help="Show the next action, but change nothing.")
 def monitor_command(session: CliSession, dry_run: bool) -> int:
-    """Place the leader, replace dead voters, and scale read replicas.
+    """Place the leader, replace dead voters, and scale replicas.
 
     For this command, --config names a monitor.toml, and --endpoints some nodes of the cluster. It
     needs the right operate, and runs until it is stopped. It is safe to stop it at any time, and to
