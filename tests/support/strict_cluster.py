@@ -25,6 +25,8 @@ from namestore.localcluster import LocalCluster
 from namestore.localcluster._files import Settings
 from namestore.localcluster._process import HOST, SERVER_COMMAND
 from tests.support.cluster import logs_of_failures
+from tests.support.guides import commands_in, section_of
+from tests.support.programs import run_program
 
 
 def without_rights_of_root() -> tuple[str, ...]:
@@ -43,7 +45,9 @@ def made_strict(prod: Path) -> Iterator[None]:
     It creates two folders beside `prod`: `backups`, and `callers` with their certificate `me.pem`.
     """
     callers, backups = prod.with_name("callers"), prod.with_name("backups")
-    authorities = make_authority(callers), prod / "operator/authority.pem"
+    shutil.copy(make_authority(callers), prod / "operator/callers.pem")
+    command, *_ = commands_in(section_of("tls-and-tokens.md", "Identify callers by certificates"))
+    run_program("sh", "-ec", command, cwd=prod).check_returncode()
     own = issue_certificate(callers, "callers", "me")
     for caller in ("operator", "application"):
         with (prod / caller / "environment").open("a") as variables:
@@ -51,7 +55,6 @@ def made_strict(prod: Path) -> Iterator[None]:
 
     key = secrets.token_hex(32)
     for file in prod.glob("*/cluster.toml"):
-        (file.parent / "tls/clients.pem").write_text("".join(map(Path.read_text, authorities)))
         (file.parent / "backup.key").write_text(key)
         text = file.read_text().replace("[callers]\n", '[callers]\nauthority = "tls/clients.pem"\n')
         backup = toml_section("[backup]", {"to": backups.as_uri(), "key_file": "backup.key"})
