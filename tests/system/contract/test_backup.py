@@ -83,6 +83,18 @@ def test_backups_are_created_listed_and_verified(url: str, tmp_path: Path) -> No
     assert (code, restored["names"]) == (0, 1)
 
 
+def test_a_wrong_key_does_not_spoil_a_signed_backup(tmp_path: Path) -> None:
+    def with_key(command: str, letter: str) -> int:
+        (tmp_path / "key").write_text(letter * 64)
+        url = (tmp_path / "backups").as_uri()
+        return run(tmp_path / "names", command, url, "--key-file", str(tmp_path / "key"))[0]
+
+    with embedded.open(tmp_path / "names") as names:
+        use(names)
+    assert [with_key("create", letter) for letter in "aab"] == [0, 0, 2]
+    assert with_key("verify", "a") == 0
+
+
 def test_only_long_commands_show_their_progress(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
