@@ -93,7 +93,7 @@ func (c *Client) Call(ctx context.Context, key, method, path string, body, answe
 			return failure
 		}
 		// An error concerns one attempt. The unknown outcome of an earlier one stays unknown.
-		perhapsApplied = perhapsApplied || failure.Retry == "same-id"
+		perhapsApplied = perhapsApplied || (failure.Retry != "safe" && failure.Retry != "never")
 		failure.PerhapsApplied = perhapsApplied && method != http.MethodGet
 		if failure.Retry == "never" {
 			return failure

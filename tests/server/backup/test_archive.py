@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from namestore.errors import ConfigError
 from namestore.server.backup.archive import ARCHIVE_FORMAT, Archive, Moment, archives
 from namestore.server.backup.objects import ObjectStore
 from namestore.server.core.backup import encode_chunk
@@ -82,6 +83,11 @@ async def test_the_key_applies_at_both_addresses_of_an_archive(
     (with_key,) = await archives((tmp_path / folder).as_uri(), key=b"k" * 32)
     with pytest.raises(DiskDamaged, match="not signed"):
         await letters_at(with_key, 1)
+
+
+def test_an_address_without_a_folder_is_refused() -> None:
+    with pytest.raises(ConfigError, match="file:///folder"):
+        ObjectStore.open("file://")
 
 
 async def test_lost_and_found_at_the_top_of_a_volume_is_no_archive(
