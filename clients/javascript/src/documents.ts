@@ -386,7 +386,7 @@ async function translated<Result>(work: Promise<Result>): Promise<Result> {
     return await work;
   } catch (cause) {
     if (!(cause instanceof Unavailable || cause instanceof OutcomeUnknown)) throw cause;
-    const message = "namestore is unavailable, so this document was not written; try again";
+    const message = "namestore is unavailable, so only earlier writes are stored; try again";
     throw new RegistryUnavailable(`${message}. ${cause.message}`, { reason: cause.reason, cause });
   }
 }
