@@ -86,7 +86,7 @@ def test_help_lists_every_command_under_a_heading_with_names_first(run: Run) -> 
         # An unset variable of a script must not make a registry of the working directory.
         (("--data-dir", "", "list"), "it is empty"),
         (("list", "--data-dir="), "it is empty"),
-        # Nor may it mean "all", or "nobody".
+        # It must not widen a deletion or remove an owner, either.
         (("erase", "--owner", "ann", "--namespace", "", "--yes"), "it is empty"),
         (("--owner", "", "reconcile", "user", "-", "--fix"), "it is empty"),
         (("cluster", "open", "--without", "", "--without", "eu"), "it is empty"),
