@@ -77,6 +77,10 @@ class Queries(TestCase):
             self.assertRaisesMessage(FieldError, "mixed types", shown, Coalesce(*parts))
 """
 FLUSHED_TESTS = """
+from django.apps import apps
+from django.core.management import call_command
+from django.db import IntegrityError
+from django.db.models.signals import post_migrate
 from django.test import TransactionTestCase
 from shop.models import User
 
@@ -88,6 +92,14 @@ class SignUps:
 
 class Serialized(SignUps, TransactionTestCase):
     serialized_rollback = True
+
+    def test_a_row_that_is_seeded_after_a_flush_has_its_name(self):
+        def seed(**_):
+            User.objects.create(username="alice")
+
+        post_migrate.connect(seed, sender=apps.get_app_config("namestore"))
+        call_command("flush", interactive=False)
+        self.assertRaisesMessage(IntegrityError, "taken", seed)
 
 class WithoutNamestore(SignUps, TransactionTestCase):
     available_apps = ["shop"]
@@ -113,4 +125,4 @@ def test_an_expression_mixes_a_name_with_the_same_fields_as_before(tmp_path: Pat
 
 
 def test_a_flush_without_a_signal_frees_the_names_of_a_test(tmp_path: Path) -> None:
-    run_site_tests(tmp_path, FLUSHED_TESTS, count=5)
+    run_site_tests(tmp_path, FLUSHED_TESTS, count=6)
