@@ -164,6 +164,38 @@ def test_sqlalchemy(names: NameStore, shop: Shop, eu: Site, us: Site) -> None:
     assert databases(names, t) == {"carla": eu.name, "admin": us.name, "bob": us.name}
 
 
+def test_a_list_of_rows_can_write_a_protected_name_in_a_parent_s_table(
+    names: NameStore, shop: Shop, eu: Site
+) -> None:
+    """The owner is in the grandparent's table, which is in another schema."""
+
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Person(Base):
+        __tablename__ = "people"
+        __table_args__ = ({"schema": shop.t},)
+        id = orm.mapped_column(sa.Uuid, primary_key=True, default=uuid.uuid4)
+
+    class Teacher(Person):
+        __tablename__ = f"{shop.t}_teachers"
+        id = orm.mapped_column(sa.ForeignKey(Person.id), primary_key=True)
+        name = unique_name(shop.t, sa.String(30))
+
+    class Head(Teacher):
+        __tablename__ = f"{shop.t}_heads"
+        id = orm.mapped_column(sa.ForeignKey(Teacher.id), primary_key=True)
+
+    shop.run(0, sa.schema.CreateSchema(shop.t))
+    Base.metadata.create_all(shop.engines[0])
+    eu.protect(f"{shop.t}_teachers.name", "--namespace", shop.t)
+    with orm.Session(shop.engines[0]) as session, session.begin():
+        key = uuid.uuid4()
+        session.execute(sa.insert(Head), [{"id": key, "name": "ann"}, {"name": "bob"}])
+        session.execute(sa.update(Head), [{"id": key, "name": "anna"}])
+    assert held(names, shop.t).keys() == {"anna", "bob"}
+
+
 def test_asyncpg(names: NameStore, shop: Shop, eu: Site) -> None:
     pytest.importorskip("asyncpg")
     shop.sites = (eu,)

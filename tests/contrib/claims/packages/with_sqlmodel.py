@@ -1,5 +1,6 @@
 """SQLModel takes a `Column`, and ignores a `mapped_column`."""
 
+from typing import Annotated
 from uuid import UUID, uuid4
 
 import pytest
@@ -33,10 +34,16 @@ def run(held, names, url):
             session.commit()
     assert held() == ["page:ann", "user:anna", "user:taken"]
 
-    for table, ignored in (("a", Field(sa_column=unique_name("user"))), ("b", unique_name("user"))):
+    for table, annotation, value in (
+        ("a", str, Field(sa_column=unique_name("user"))),
+        ("b", str, unique_name("user")),
+        ("c", Annotated[str, unique_name("user")], ""),
+        ("d", Annotated[str, unique_name("user").column], ""),
+        ("e", Annotated[str, unique_name("user")] | None, None),
+    ):
         with pytest.raises(ConfigError, match=r"\)\.column"):
 
             class Wrong(SQLModel, table=True):
                 __tablename__ = table
                 id: UUID = Field(primary_key=True)
-                username: str = ignored
+                username: annotation = value

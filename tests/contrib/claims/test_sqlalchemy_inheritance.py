@@ -1,0 +1,177 @@
+"""Names in SQLAlchemy's joined inheritance, where one object has rows in several tables."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+from uuid import uuid4
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import DeclarativeBase, Session, column_property, mapped_column
+
+from namestore.contrib.sqlalchemy import AttachedEngine, unique_name
+from namestore.errors import ConfigError, InvalidRequest
+from namestore.testing import MemoryStore
+from tests.contrib.claims.databases import keep_deleted_rows
+from tests.contrib.claims.sqlalchemy_fixtures import attached_fixtures
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+def login_column(*args: Any, **options: Any) -> Any:
+    options = {"condition": lambda row: row.login != "guest", "primary_key": True} | options
+    return unique_name("user", sa.String(30), *args, owner_field="uid", **options)
+
+
+class Person(Base):
+    __tablename__ = "people"
+    login = login_column()
+    uid = mapped_column(sa.Uuid, default=uuid4, unique=True)
+
+
+class Teacher(Person):
+    __tablename__ = "teachers"
+    login = mapped_column(sa.ForeignKey(Person.login), primary_key=True)
+
+
+class Head(Teacher):
+    pass
+
+
+class Student(Person):
+    """It repeats the name of its parent."""
+
+    __tablename__ = "students"
+    login = login_column(sa.ForeignKey(Person.login))
+
+
+class Prefect(Student):
+    pass
+
+
+class Place(Base):
+    __tablename__ = "places"
+    id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
+
+
+class Shop(Place):
+    """Its name and its owner are in the second of three tables."""
+
+    __tablename__ = "shops"
+    id = mapped_column(sa.ForeignKey(Place.id), primary_key=True)
+    uid = mapped_column(sa.Uuid, default=uuid4, unique=True)
+    name = unique_name("shop", sa.String(30), owner_field="uid")
+    city = mapped_column(sa.String(30))
+
+
+class Bakery(Shop):
+    __tablename__ = "bakeries"
+    id = mapped_column(sa.ForeignKey(Shop.id), primary_key=True)
+    ovens = mapped_column(sa.Integer)
+
+
+class Brand(Shop):
+    """It has its parent's name in a second namespace."""
+
+    __tablename__ = "brands"
+    id = mapped_column(sa.ForeignKey(Shop.id), primary_key=True)
+    name = column_property(unique_name("brand", sa.String(30), owner_field="uid").column, Shop.name)
+
+
+@pytest.fixture
+def names(namestore: MemoryStore) -> MemoryStore:
+    return namestore
+
+
+sql_engine, database, session = attached_fixtures(Base.metadata)
+
+
+def held_after_commit(session: Session, names: MemoryStore) -> list[str]:
+    session.commit()
+    return [each.name for each in names.list()]
+
+
+def test_a_list_of_rows_cannot_write_a_name_in_a_parent_s_table(session: Session) -> None:
+    session.add(bakery := Bakery(name="crumbs"))
+    session.commit()
+    for statement, row in (
+        (sa.insert(Bakery), {"name": "rolls"}),
+        (sa.insert(Bakery).values(name="rolls"), {"ovens": 1}),
+        (sa.insert(Bakery).returning(Bakery), {"name": "rolls"}),
+        (sa.update(Bakery), {"id": bakery.id, "name": "rolls"}),
+        (sa.update(Bakery), {"id": bakery.id, "uid": uuid4()}),
+        (sa.update(Bakery).values(name="rolls"), {"id": bakery.id, "city": "ulm"}),
+    ):
+        with pytest.raises(InvalidRequest, match="without the registry"):
+            session.execute(statement, [row])
+    assert session.query(Place).count() == 1
+    session.execute(sa.update(Bakery), [{"id": bakery.id, "city": "rome", "ovens": 2}])
+    session.commit()
+    assert (bakery.name, bakery.city, bakery.ovens) == ("crumbs", "rome", 2)
+
+
+def test_an_insert_into_only_the_subclass_s_table_passes(session: Session) -> None:
+    session.add(shop := Shop(name="crumbs"))
+    session.flush()
+    session.execute(sa.insert(Bakery).values(id=shop.id))
+    assert session.query(Bakery).count() == 1
+
+
+@pytest.mark.parametrize("kind", (Teacher, Head, Student, Prefect))
+def test_an_attribute_with_columns_in_two_tables_claims_once(
+    session: Session, names: MemoryStore, database: AttachedEngine, kind: type[Person]
+) -> None:
+    session.add_all([ann := kind(login="ann"), kind(login="guest")])
+    assert held_after_commit(session, names) == ["user:ann"]
+    assert not database.reconcile(Base.metadata)["user"].differences
+    session.delete(ann)
+    assert held_after_commit(session, names) == []
+
+
+def test_an_attribute_claims_in_each_of_its_namespaces(
+    session: Session, names: MemoryStore
+) -> None:
+    session.add(Brand(name="acme"))
+    assert held_after_commit(session, names) == ["brand:acme", "shop:acme"]
+
+
+def test_a_statement_cannot_change_a_repeated_name(session: Session) -> None:
+    with pytest.raises(InvalidRequest, match="without the registry"):
+        session.execute(sa.update(Student).values(login="bob"))
+
+
+@pytest.mark.filterwarnings("ignore:DELETE statement on table")
+@pytest.mark.own_database
+def test_a_repeated_name_stays_while_the_parent_s_row_has_it(
+    session: Session, names: MemoryStore, database_url: str
+) -> None:
+    keep_deleted_rows(database_url, "people")
+    session.add(ann := Prefect(login="ann"))
+    session.commit()
+    session.delete(ann)
+    with suppress(sa.exc.OperationalError):  # MySQL's triggers can only fail
+        session.commit()
+    session.rollback()
+    assert held_after_commit(session, names) == ["user:ann"]
+
+
+@pytest.mark.parametrize("options", ({"condition": None}, {"server_default": "ann"}))
+def test_a_repetition_that_could_have_unclaimed_names_is_refused(options: dict[str, Any]) -> None:
+    class Own(DeclarativeBase):
+        pass
+
+    class Parent(Own):
+        __tablename__ = "parents"
+        login = login_column()
+        uid = mapped_column(sa.Uuid)
+
+    with pytest.raises(ConfigError, match=r"the same condition|remove server_default"):
+
+        class Child(Parent):
+            __tablename__ = "children"
+            login = login_column(sa.ForeignKey(Parent.login), **options)
+
+    Own.registry.dispose()
