@@ -81,7 +81,10 @@ def _note_batches(kind: Any, method: str) -> None:
     def batch(self: Any, pk_list: Any, *args: Any, **kwargs: Any) -> Any:
         using = kwargs.get("using") or args[-1]
         setattr(self, _ANNOUNCED, writes.are_announced(self.model, pk_list, using))
-        return original(self, pk_list, *args, **kwargs)
+        result = original(self, pk_list, *args, **kwargs)
+        if kind is DeleteQuery and getattr(self, _ANNOUNCED):
+            writes.release_if_muted(self.model, pk_list, using)
+        return result
 
     setattr(kind, method, batch)
     setattr(kind, _ANNOUNCED, False)
@@ -124,7 +127,7 @@ def _matches_a_row(query: Any, using: str) -> bool:
 
 
 def _delete(compiler: Any, fields: Fields, as_sql: Callable[[], Any]) -> Any:
-    """Allows a deletion only if `post_delete` will release the names of its rows."""
+    """Allows a deletion only if `pre_delete` has read the names that its rows will give up."""
     if getattr(compiler.query, _ANNOUNCED):
         fields = _of_other_models(fields, compiler.query)
     if fields:

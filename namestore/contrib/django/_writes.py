@@ -8,9 +8,10 @@ name changes only if the row did.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -52,6 +53,8 @@ _is_compiling = ContextVar("namestore_is_compiling", default=False)
 # For each atomic block, the models and primary keys of the rows whose names `pre_delete` has read.
 # They are counted, because Django can delete a row twice: as a proxy, and as a parent.
 _announced: WeakKeyDictionary[Any, Counter[tuple[Any, Any]]] = WeakKeyDictionary()
+# For each atomic block, the calls that a muted `post_delete` will not make, by model and key.
+_muted: WeakKeyDictionary[Any, dict[tuple[Any, Any], Callable[[], None]]] = WeakKeyDictionary()
 
 
 @contextmanager
@@ -106,6 +109,23 @@ def _announcements(using: str) -> Counter[tuple[Any, Any]]:
     return _announced.setdefault(blocks[-1], Counter()) if blocks else Counter()
 
 
+def release_if_muted(model: type[Model], keys: Iterable[Any], using: str) -> None:
+    """Stands in for `post_delete` after the DELETE of these rows, if the site has muted it.
+
+    Other deletions wait for the signal, because an earlier receiver of it may put the row back.
+    """
+    calls = _muted_calls(using)
+    for key in keys:
+        if call := calls.pop((model, key), None):
+            call()
+
+
+def _muted_calls(using: str) -> dict[tuple[Any, Any], Callable[[], None]]:
+    connection: Any = connections[using]
+    blocks = connection.atomic_blocks
+    return _muted.setdefault(blocks[-1], {}) if blocks else {}
+
+
 def refusal(operation: str, field: Field[Any, Any], advice: str = _ADVICE) -> InvalidRequest:
     """Returns the error for an operation that would bypass the registry."""
     return InvalidRequest(f"{operation} would write {field} without namestore. {advice}")
@@ -155,6 +175,10 @@ def _watch_deletions(model: type[Model]) -> None:
             held = {field.name: field.holding(row, using) for field, row in rows}
             vars(instance._state)[_HELD] = held
             _announcements(using)[model._meta.concrete_model, instance.pk] += 1
+            # factory_boy's `mute_signals` empties this list. `has_listeners` would not notice that,
+            # because it answers from a cache.
+            if not any(after in entry for entry in post_delete.receivers):
+                _muted_calls(using)[model, instance.pk] = partial(after, instance, using)
 
     def after(instance: Model, using: Any = None, **_: Any) -> None:
         held = vars(instance._state).pop(_HELD, {})

@@ -115,6 +115,13 @@ class Reply(models.Model):
     slug = UniqueNameField(namespace="note", scope="folder", max_length=20)
 
 
+class Ticket(models.Model):
+    pk = models.CompositePrimaryKey("tenant", "uid")
+    tenant = models.IntegerField()
+    uid = models.UUIDField(default=uuid4, unique=True)
+    code = UniqueNameField(namespace="code", owner_field="uid", max_length=20)
+
+
 class Account(models.Model):
     """Another model of the users' table."""
 
