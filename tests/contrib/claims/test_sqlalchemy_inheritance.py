@@ -52,6 +52,13 @@ class Prefect(Student):
     pass
 
 
+class Visitor(Person):
+    """It claims the name that its parent's condition leaves out."""
+
+    __tablename__ = "visitors"
+    login = login_column(sa.ForeignKey(Person.login), condition=None)
+
+
 class Place(Base):
     __tablename__ = "places"
     id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
@@ -79,6 +86,21 @@ class Brand(Shop):
     __tablename__ = "brands"
     id = mapped_column(sa.ForeignKey(Shop.id), primary_key=True)
     name = column_property(unique_name("brand", sa.String(30), owner_field="uid").column, Shop.name)
+
+
+class Chain(Shop):
+    """It repeats the name in a column that is no key."""
+
+    __tablename__ = "chains"
+    id = mapped_column(sa.ForeignKey(Shop.id), primary_key=True)
+    name = column_property(unique_name("shop", sa.String(30), owner_field="uid").column, Shop.name)
+
+
+class Unnamed(Base):
+    """It shares a table with names, but has no attribute for them."""
+
+    __table__ = Shop.__table__
+    __mapper_args__ = {"exclude_properties": ["name"]}  # noqa: RUF012
 
 
 @pytest.fixture
@@ -116,7 +138,7 @@ def test_a_list_of_rows_cannot_write_a_name_in_a_parent_s_table(session: Session
 def test_an_insert_into_only_the_subclass_s_table_passes(session: Session) -> None:
     session.add(shop := Shop(name="crumbs"))
     session.flush()
-    session.execute(sa.insert(Bakery).values(id=shop.id))
+    session.execute(sa.insert(Bakery).values(id=shop.id).returning(Bakery.id))
     assert session.query(Bakery).count() == 1
 
 
@@ -131,11 +153,13 @@ def test_an_attribute_with_columns_in_two_tables_claims_once(
     assert held_after_commit(session, names) == []
 
 
-def test_an_attribute_claims_in_each_of_its_namespaces(
-    session: Session, names: MemoryStore
+def test_a_subclass_claims_only_the_names_that_its_parent_does_not(
+    session: Session, names: MemoryStore, database: AttachedEngine
 ) -> None:
-    session.add(Brand(name="acme"))
-    assert held_after_commit(session, names) == ["brand:acme", "shop:acme"]
+    session.add_all([Brand(name="acme"), Chain(name="big"), Visitor(login="guest")])
+    held = held_after_commit(session, names)
+    assert held == ["brand:acme", "shop:acme", "shop:big", "user:guest"]
+    assert database.get_by_name(session, Visitor, "guest").login == "guest"
 
 
 def test_a_statement_cannot_change_a_repeated_name(session: Session) -> None:
@@ -158,8 +182,7 @@ def test_a_repeated_name_stays_while_the_parent_s_row_has_it(
     assert held_after_commit(session, names) == ["user:ann"]
 
 
-@pytest.mark.parametrize("options", ({"condition": None}, {"server_default": "ann"}))
-def test_a_repetition_that_could_have_unclaimed_names_is_refused(options: dict[str, Any]) -> None:
+def test_a_repetition_cannot_have_a_server_default() -> None:
     class Own(DeclarativeBase):
         pass
 
@@ -168,10 +191,10 @@ def test_a_repetition_that_could_have_unclaimed_names_is_refused(options: dict[s
         login = login_column()
         uid = mapped_column(sa.Uuid)
 
-    with pytest.raises(ConfigError, match=r"the same condition|remove server_default"):
+    with pytest.raises(ConfigError, match="remove server_default"):
 
         class Child(Parent):
             __tablename__ = "children"
-            login = login_column(sa.ForeignKey(Parent.login), **options)
+            login = login_column(sa.ForeignKey(Parent.login), server_default="ann")
 
     Own.registry.dispose()

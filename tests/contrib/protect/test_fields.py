@@ -196,6 +196,20 @@ def test_a_list_of_rows_can_write_a_protected_name_in_a_parent_s_table(
     assert held(names, shop.t).keys() == {"anna", "bob"}
 
 
+def test_bulk_statements_stay_refused_if_a_subclass_repeats_the_name(shop: Shop, eu: Site) -> None:
+    class Guest(shop.member):
+        __tablename__ = f"{shop.t}_guests"
+        id = orm.mapped_column(sa.ForeignKey(shop.member.id), primary_key=True)
+        name = orm.column_property(unique_name(shop.t, sa.String(30)).column, shop.member.name)
+
+    shop.metadata.create_all(shop.engines[0])
+    eu.protect(f"{shop.t}_member.name", "--namespace", shop.t)
+    shop.add(0, Guest(name="ann"))
+    for kind in (Guest, shop.member):  # each statement would write only one of the two columns
+        with pytest.raises(errors.InvalidRequest, match="without the registry"):
+            shop.run(0, sa.update(kind).values(name="bob"))
+
+
 def test_asyncpg(names: NameStore, shop: Shop, eu: Site) -> None:
     pytest.importorskip("asyncpg")
     shop.sites = (eu,)

@@ -40,6 +40,7 @@ def run(held, names, url):
         ("c", Annotated[str, unique_name("user")], ""),
         ("d", Annotated[str, unique_name("user").column], ""),
         ("e", Annotated[str, unique_name("user")] | None, None),
+        ("f", Annotated[str, Field(sa_column=unique_name("user").column)] | None, None),
     ):
         with pytest.raises(ConfigError, match=r"\)\.column"):
 
