@@ -13,7 +13,6 @@ from namestore.server.console.cluster_view import ClusterView
 from namestore.server.recovery import peers
 from namestore.v1 import cluster_pb2 as pb
 from tests.support.certificates import Authority
-from tests.support.eventually import eventually
 from tests.support.served_node import served_node
 
 
@@ -33,16 +32,11 @@ def test_a_node_shows_other_nodes_a_certificate_of_their_own_authority(
         listed = (NodeConfig(*each, "127.0.0.1:0", Path("unused")) for each in addresses.items())
         config = ClusterConfig("test", tuple(listed), tls=nodes.issue("n1"), callers=callers)
 
-        members = [pb.Member(node_id=each, voter=True) for each in addresses]
-        own = pb.StatusResponse(node_id="n1", raft=pb.RaftStatus(members=members))
-
-        def state() -> str:
-            shown = asyncio.run(ClusterView(config, Callers(callers)).nodes(own))
-            return {each["nodeId"]: each["state"] for each in shown["nodes"]}["dev"]
-
-        # A new node answers for its status before it has committed its first entry.
-        eventually(lambda: state() == "serving", "the console shows the node as serving")
-
         with peers.connect(config, [other.endpoint]) as store:
             (answer,) = store.cluster.status(timeout=60)
         assert answer.error is None
+
+        members = [pb.Member(node_id=each, voter=True) for each in addresses]
+        own = pb.StatusResponse(node_id="n1", raft=pb.RaftStatus(members=members))
+        shown = asyncio.run(ClusterView(config, Callers(callers)).nodes(own))
+        assert {each["nodeId"]: each["state"] for each in shown["nodes"]}["dev"] == "serving"

@@ -19,7 +19,6 @@ Block = dict[str, str]
 @pytest.fixture
 def client(node: ServedNode) -> Iterator[httpx.Client]:
     with httpx.Client(base_url=node.http, timeout=30) as opened:
-        eventually(lambda: opened.get("/v1/status").is_success, "the node has started")
         yield opened
 
 

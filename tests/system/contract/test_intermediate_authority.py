@@ -20,7 +20,6 @@ from namestore.server.console.cluster_view import ClusterView
 from namestore.server.engines.raft.transport.tls import load_contexts
 from namestore.v1 import cluster_pb2 as pb
 from tests.support.company import Company
-from tests.support.eventually import eventually
 from tests.support.served_node import ServedNode, served_node
 
 
@@ -102,13 +101,8 @@ def test_the_console(
     config = ClusterConfig("test", tuple(listed), tls=company.ours.issue("n1"), callers=callers)
     members = [pb.Member(node_id=each, voter=True) for each in addresses]
     own = pb.StatusResponse(node_id="n1", raft=pb.RaftStatus(members=members))
-
-    def state() -> str:
-        shown = asyncio.run(ClusterView(config, Callers(callers)).nodes(own))
-        return {each["nodeId"]: each["state"] for each in shown["nodes"]}["dev"]
-
-    # A new node answers for its status before it has committed its first entry.
-    eventually(lambda: state() == "serving", "the console shows the node as serving")
+    shown = asyncio.run(ClusterView(config, Callers(callers)).nodes(own))
+    assert {each["nodeId"]: each["state"] for each in shown["nodes"]}["dev"] == "serving"
 
 
 def test_requests_to_an_identity_provider(

@@ -7,10 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-import httpx
 import pytest
 
-from tests.support.eventually import eventually
 from tests.support.served_node import served_node
 
 CONFIG = Path(__file__).resolve().parents[2] / "schemathesis.toml"
@@ -25,7 +23,6 @@ def test_schemathesis_finds_no_disagreement_with_the_document(tmp_path: Path) ->
     options += ["--suppress-health-check=too_slow"]
     env = {**os.environ, "PYTHONPATH": str(CONFIG.parents[1])}  # for the hooks
     with served_node(tmp_path / "data") as node:
-        eventually(lambda: httpx.get(f"{node.http}/readyz").is_success, "the node is ready")
         command += ["run", f"{node.http}/openapi.json", *options]
         ran = subprocess.run(
             command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False

@@ -77,9 +77,13 @@ async def test_a_retry_is_granted_after_its_answer_was_lost(running: RunningNode
 
 
 async def test_a_flood_ends_in_success_or_overloaded(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caplog.set_level(logging.INFO, "namestore.client")
+    # A real node has room for a whole batch, because its file cannot set a limit as low as 100. So
+    # shrink the batches, too. Otherwise, on a slow machine, the retries gather in batches of more
+    # than 100 names, which even an idle node refuses.
+    monkeypatch.setattr("namestore.client.transport.batcher._BATCH_NAMES_MAX", 50)
     it = await start(tmp_path, pending_commands_max=100)
     it.fake.switches.delay = 0.002
     async with aio.NameStore(it.address, timeout=20.0) as store:

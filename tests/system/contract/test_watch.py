@@ -255,9 +255,6 @@ def watching(node: ServedNode) -> Iterator[tuple[NameStore, Any]]:
     """A client, and a process of `namestore-cli watch` that has printed the first change."""
     command = [sys.executable, "-m", "namestore", "cli", "--endpoints", node.endpoint, "watch"]
     command += ["user:", "--from-revision", "1"]
-    # On CockroachDB, a new node can need longer for its tables than the command waits for a node.
-    with NameStore(node.endpoint, timeout=WAIT) as patient:
-        assert patient.lookup("user:1") is None
     with (
         NameStore(node.endpoint, timeout=WAIT) as store,
         subprocess.Popen(command, stdout=PIPE, stderr=PIPE, text=True) as process,
