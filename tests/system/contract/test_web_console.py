@@ -47,6 +47,7 @@ VIEWS = {
     "name/user:paypa1": "It would be refused",
     "name/user:free": "Free",
     "name/user:joining": "Pending for",
+    "name/alice": "an unnamed owner",
     "policies": "Another namespace",
     "policies/user": "Try names",
     "databases": "Refused copies",
@@ -79,6 +80,7 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
                 policy = Policy(profile=Profile.USERNAME, look_alikes=True, reserved=("login",))
                 names.put_namespace("user", policy)
                 assert names.register("user:paypal", owner="account-17")
+                assert names.register("user:alice")
                 assert names.register("post:al\u200bice", owner="account-18")
                 names.claims.claim("c1", "eu", "account-19", names=["user:joining"])
                 compared = [Comparison("user", 1, rows=1200, matching=1199, missing=1)]
@@ -156,7 +158,6 @@ def test_the_console_reads_bodies_as_the_api_does(node: ServedNode) -> None:
     """Some routes need no token. Bad bodies neither block the node nor count as its errors."""
     trial = b'{"namespace": {"policy": {"profile": "EXACT"}}, "localParts": [%b]}'
     with httpx.Client(base_url=node.http, headers={"Content-Type": "application/json"}) as client:
-        eventually(lambda: client.get("/readyz").status_code == 200, "it serves")
         for path, body, status in (
             ("/console/token", b"[" * 60_000, 400),
             ("/console/token", b" " * 100_000, 413),
