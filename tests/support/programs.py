@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import textwrap
@@ -10,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from subprocess import PIPE
 from typing import Any
+
+import pytest
 
 
 def run_program(*command: object, **options: Any) -> subprocess.CompletedProcess[str]:
@@ -27,6 +30,8 @@ def run_python(
 
 def files_that_git_adds(folder: Path) -> list[str]:
     """Makes the folder a repository, and returns the files that `git add .` takes."""
+    if not shutil.which("git"):
+        pytest.skip("git is not installed")
     # In a hook of git, its variables would point to the developer's own repository.
     git = partial(run_program, "git", cwd=folder, env={"PATH": os.environ["PATH"]})
     git("init")

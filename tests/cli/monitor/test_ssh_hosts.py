@@ -19,7 +19,9 @@ UNITS = "etc/systemd/system/multi-user.target.wants"
 PROGRAMS = {
     "ssh": """
         export MACHINE="${0%/*}/$4" PATH="${0%/*}:$PATH"
-        cd "$MACHINE" && eval "$(printf %s "$5" | sed -E "s,/(etc|var|run)/,$MACHINE&,g")"
+        cd "$MACHINE" || exit
+        exec 8<.  # /dev/fd/8 is now $MACHINE, whose own path may contain a space
+        eval "$(printf %s "$5" | sed -E "s,/(etc|var|run)/,/dev/fd/8&,g")"
     """,
     "systemctl": f"""
         [ "$1" != enable ] || touch "$MACHINE/{UNITS}/$3.service" || exit

@@ -15,7 +15,7 @@ from namestore.client.transport import http2
 from tests.support.programs import run_python
 from tests.support.proxy import Proxy
 from tests.support.served_node import ServedNode, served_node
-from tests.support.servers import closed_port, plain_tcp_server
+from tests.support.servers import closed_port, plain_tcp_server, require_ipv6
 
 pytestmark = pytest.mark.slow
 
@@ -113,11 +113,8 @@ def test_a_host_may_move(resolve: Callable[..., None], server: ServedNode) -> No
 
 
 def test_an_address_may_be_ipv6(server: ServedNode) -> None:
-    try:
-        proxy = Proxy(server.endpoint, "::1")
-    except OSError:
-        pytest.skip("this machine has no IPv6")
-    with proxy, NameStore(proxy.address) as store:
+    require_ipv6()
+    with Proxy(server.endpoint, "::1") as proxy, NameStore(proxy.address) as store:
         assert store.register("ipv6:alice")
 
 
