@@ -1,0 +1,74 @@
+"""A name that is added to a finished class, as a decorator of the class would add it.
+
+Like a script that only reconciles or sweeps, these tests make no query through the classes.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import uuid4
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import DeclarativeBase, mapped_column
+
+from namestore.contrib._claims import Source
+from namestore.contrib.sqlalchemy import AttachedEngine, attach, unique_name
+from namestore.contrib.sqlalchemy._reconcile import column_reader
+from namestore.testing import MemoryStore
+from tests.contrib.claims import pages
+
+pytestmark = pytest.mark.own_database
+
+
+def finished_class(table_name: str) -> Any:
+    class Base(DeclarativeBase):
+        pass
+
+    class Person(Base):
+        __tablename__ = table_name
+        id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
+
+    return Person
+
+
+def with_ann(person: Any, url: str, names: MemoryStore) -> AttachedEngine:
+    """Creates the tables with one old row, and attaches their engine."""
+    engine = sa.create_engine(url, poolclass=sa.NullPool)
+    pages.Base.metadata.create_all(engine)  # for namestore's own tables
+    person.metadata.create_all(engine)
+    with engine.begin() as connection:
+        connection.execute(person.__table__.insert().values(login="ann"))
+    return attach(engine, names, database="eu")
+
+
+@pytest.mark.parametrize("has_subclass", (False, True))
+def test_reconciling_reads_all_rows_of_an_added_column(
+    sqlite_url: str, namestore: MemoryStore, has_subclass: bool
+) -> None:
+    person = finished_class("tutors")
+    person.login = unique_name("user", sa.String(30))
+    if has_subclass:
+
+        class Senior(person):
+            __tablename__ = "seniors"
+            id = mapped_column(sa.ForeignKey(person.id), primary_key=True)
+
+    with_ann(person, sqlite_url, namestore).reconcile(person.metadata, fix=True)
+    assert "user:ann" in namestore
+
+
+def test_a_sweep_can_read_an_added_column() -> None:
+    person = finished_class("coaches")
+    person.login = unique_name("user", sa.String(30))
+    assert column_reader(None, Source("user", "main", "coaches", "login"))
+
+
+def test_other_columns_need_no_class_to_be_configured(
+    sqlite_url: str, namestore: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That would fail in a script that has not imported the other side of a relationship."""
+    monkeypatch.delattr("sqlalchemy.orm.configure_mappers")
+    engine = sa.create_engine(sqlite_url, poolclass=sa.NullPool)
+    pages.Base.metadata.create_all(engine)
+    assert attach(engine, namestore, database="eu").reconcile(pages.Base.metadata)

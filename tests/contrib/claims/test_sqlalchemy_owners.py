@@ -1,0 +1,127 @@
+"""Rows that have a name but no owner, as after a migration that has added the owner's column."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from uuid import UUID, uuid4
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+
+from namestore.contrib.reconcile import Difference, reconcile
+from namestore.contrib.sqlalchemy import AttachedEngine, unique_name, unique_slug
+from namestore.errors import InvalidRequest
+from namestore.policy import Policy, Profile
+from namestore.testing import MemoryStore
+from tests.contrib.claims.sqlalchemy_fixtures import attached_fixtures
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Team(Base):
+    __tablename__ = "teams"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    uid: Mapped[UUID | None] = mapped_column(default=uuid4, unique=True)
+    name: Mapped[str] = unique_name("team", sa.String(30), owner_field="uid", unique=False)
+
+
+class Page(Base):
+    __tablename__ = "pages"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    uid: Mapped[UUID | None] = mapped_column(default=uuid4, unique=True)
+    slug: Mapped[str | None] = unique_slug("page", sa.String(30), owner_field="uid")
+
+
+@pytest.fixture
+def names(namestore: MemoryStore) -> MemoryStore:
+    namestore.put_namespace("team", Policy(profile=Profile.USERNAME, reserved=("admin",)))
+    return namestore
+
+
+sql_engine, database, session = attached_fixtures(Base.metadata)
+
+
+def add_old_team(session: Session, name: str, key: int = 1) -> Team:
+    """Inserts a row without an owner, as the site did before it had the column."""
+    values = {"key": key, "name": name}
+    session.execute(sa.text("INSERT INTO teams (id, name) VALUES (:key, :name)"), values)
+    session.commit()
+    return session.get_one(Team, key)
+
+
+def kinds(differences: Iterable[Difference]) -> list[tuple[str, str]]:
+    return sorted((each.name, each.kind.value) for each in differences)
+
+
+def test_a_row_without_an_owner_is_reported_until_it_gets_one(
+    session: Session, names: MemoryStore, database: AttachedEngine
+) -> None:
+    team = add_old_team(session, "admin")
+    for fix in (False, True):
+        report = database.reconcile(Base.metadata, fix=fix)["team"]
+        assert (kinds(report.remaining), report.conflicts) == ([("team:admin", "invalid")], 1)
+    assert "team:admin" not in names
+    team.name = "crew"
+    with pytest.raises(InvalidRequest, match="this row has no uid"):
+        session.commit()
+    session.rollback()
+    team.uid = owner = uuid4()  # a claim would be refused, because the name is reserved
+    session.commit()
+    assert not database.reconcile(Base.metadata, fix=True)["team"].remaining
+    assert [each.owner for each in names.list("team:")] == [str(owner)]
+
+
+def test_a_row_that_has_lost_its_owner_keeps_its_name(
+    session: Session, names: MemoryStore, database: AttachedEngine
+) -> None:
+    session.add_all([Team(name="red"), Team(name="blue")])
+    session.commit()
+    session.execute(sa.text("UPDATE teams SET uid = NULL, name = 'RED' WHERE name = 'red'"))
+    session.commit()
+    report = database.reconcile(Base.metadata, fix=True, release=True)["team"]
+    assert (report.matching, report.conflicts, "team:red" in names) == (1, 1, True)
+
+
+def test_a_row_without_an_owner_is_not_taken_for_the_holders(
+    session: Session, names: MemoryStore, database: AttachedEngine
+) -> None:
+    imported = names.register("team:red", "someone else").record
+    add_old_team(session, "red")
+    assert database.reconcile(Base.metadata, fix=True)["team"].conflicts == 1
+    assert names.lookup("team:red") == imported
+
+
+def test_a_row_without_an_owner_in_another_database_keeps_its_name(names: MemoryStore) -> None:
+    """Such as a row in a schema with its own table of claims. Its database is None."""
+    assert names.register("team:red", "ann")
+    assert names.register("team:blue", "bob")
+    reconcile(names, "team", lambda: [("red", None, None), ("blue", "bob")], fix=True, release=True)
+    assert "team:red" in names
+
+
+def test_a_row_without_an_owner_takes_no_name_from_a_later_row(
+    session: Session, names: MemoryStore, database: AttachedEngine
+) -> None:
+    add_old_team(session, "red")
+    later = add_old_team(session, "RED", key=2)
+    later.uid = uuid4()
+    session.commit()
+    for fix in (False, True):
+        report = database.reconcile(Base.metadata, fix=fix)["team"]
+        assert kinds(report.differences) == [("team:RED", "missing"), ("team:red", "invalid")]
+    assert [each.owner for each in names.list("team:")] == [str(later.uid)]
+
+
+def test_a_first_owner_claims_only_a_new_name(session: Session, names: MemoryStore) -> None:
+    session.execute(sa.text("INSERT INTO pages (id) VALUES (1)"))
+    team, page = add_old_team(session, "red"), session.get_one(Page, 1)
+    team.uid, team.name, page.uid = uuid4(), "blue", uuid4()
+    session.commit()
+    assert page.slug is None
+    assert [(each.name, each.owner) for each in names.list()] == [("team:blue", str(team.uid))]
+    team.uid = uuid4()
+    with pytest.raises(InvalidRequest, match="cannot change"):
+        session.commit()
