@@ -32,7 +32,15 @@ class Page(Base):
     __tablename__ = "pages"
     id: Mapped[int] = mapped_column(primary_key=True)
     uid: Mapped[UUID | None] = mapped_column(default=uuid4, unique=True)
-    slug: Mapped[str | None] = unique_slug("page", sa.String(30), owner_field="uid")
+    city: Mapped[str | None] = mapped_column(sa.String(30))
+    state: Mapped[str | None] = mapped_column(sa.String(30))
+    slug: Mapped[str | None] = unique_slug(
+        "page",
+        sa.String(30),
+        owner_field="uid",
+        scope="city",
+        condition=lambda row: row.state.is_(None),
+    )
 
 
 @pytest.fixture
@@ -125,3 +133,15 @@ def test_a_first_owner_claims_only_a_new_name(session: Session, names: MemorySto
     team.uid = uuid4()
     with pytest.raises(InvalidRequest, match="cannot change"):
         session.commit()
+
+
+def test_a_first_owner_claims_a_name_that_changes_its_scope_or_enters_its_condition(
+    session: Session, names: MemoryStore
+) -> None:
+    rows = "(1, 'rome', NULL, 'moved'), (2, 'rome', 'draft', 'published')"
+    session.execute(sa.text(f"INSERT INTO pages (id, city, state, slug) VALUES {rows}"))  # noqa: S608
+    moved, published = session.get_one(Page, 1), session.get_one(Page, 2)
+    moved.uid, moved.city = uuid4(), "oslo"
+    published.uid, published.state = uuid4(), None
+    session.commit()
+    assert [each.name for each in names.list()] == ["page:oslo/moved", "page:rome/published"]
