@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import DeclarativeBase, mapped_column
+from sqlalchemy.orm import DeclarativeBase, mapped_column, relationship
 
 from namestore.contrib._claims import Source
 from namestore.contrib.sqlalchemy import AttachedEngine, attach, unique_name
@@ -22,12 +22,15 @@ pytestmark = pytest.mark.own_database
 
 
 def finished_class(table_name: str) -> Any:
+    """Returns a class that SQLAlchemy cannot configure, as in a script with few imports."""
+
     class Base(DeclarativeBase):
         pass
 
     class Person(Base):
         __tablename__ = table_name
         id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
+        posts = relationship("NotImported")
 
     return Person
 
@@ -62,13 +65,3 @@ def test_a_sweep_can_read_an_added_column() -> None:
     person = finished_class("coaches")
     person.login = unique_name("user", sa.String(30))
     assert column_reader(None, Source("user", "main", "coaches", "login"))
-
-
-def test_other_columns_need_no_class_to_be_configured(
-    sqlite_url: str, namestore: MemoryStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """That would fail in a script that has not imported the other side of a relationship."""
-    monkeypatch.delattr("sqlalchemy.orm.configure_mappers")
-    engine = sa.create_engine(sqlite_url, poolclass=sa.NullPool)
-    pages.Base.metadata.create_all(engine)
-    assert attach(engine, namestore, database="eu").reconcile(pages.Base.metadata)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
+import textwrap
 from collections.abc import Iterable
+from pathlib import Path
 from uuid import UUID, uuid4
 
 import pytest
@@ -10,11 +13,13 @@ import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from namestore.contrib.reconcile import Difference, reconcile
-from namestore.contrib.sqlalchemy import AttachedEngine, unique_name, unique_slug
+from namestore.contrib.sqlalchemy import AttachedEngine, attach, unique_name, unique_slug
 from namestore.errors import InvalidRequest
 from namestore.policy import Policy, Profile
 from namestore.testing import MemoryStore
 from tests.contrib.claims.sqlalchemy_fixtures import attached_fixtures
+
+GUIDE = Path(__file__).parents[3] / "docs/guides/sqlalchemy.md"
 
 
 class Base(DeclarativeBase):
@@ -145,3 +150,37 @@ def test_a_first_owner_claims_a_name_that_changes_its_scope_or_enters_its_condit
     published.uid, published.state = uuid4(), None
     session.commit()
     assert [each.name for each in names.list()] == ["page:oslo/moved", "page:rome/published"]
+
+
+@pytest.mark.parametrize("is_replaced", (False, True))
+def test_deleting_a_row_without_an_owner_frees_no_name(
+    session: Session, names: MemoryStore, is_replaced: bool
+) -> None:
+    """A list without owners has registered the name, and another database may have it, too."""
+    assert names.register("team:red")
+    session.delete(add_old_team(session, "red"))
+    if is_replaced:
+        session.add(Team(id=1, name="blue"))
+    session.commit()
+    assert "team:red" in names
+
+
+@pytest.mark.full
+@pytest.mark.own_database
+def test_the_migration_of_the_guide_fills_the_column(database_url: str, names: MemoryStore) -> None:
+    migration = pytest.importorskip("alembic.migration")
+    operations = pytest.importorskip("alembic.operations")
+    (code,) = re.findall(r"(?s)```py\n(.*?)```", GUIDE.read_text("utf-8"))
+    engine = sa.create_engine(database_url, poolclass=sa.NullPool)
+    Base.metadata.create_all(engine)
+    database = attach(engine, names, database="eu")
+    with Session(engine) as session:
+        add_old_team(session, "red")
+    with engine.connect() as connection:
+        context = migration.MigrationContext.configure(connection, opts={"transactional_ddl": True})
+        module = {"sa": sa, "op": operations.Operations(context)}
+        exec(textwrap.dedent(code).replace("users", "teams"), module)  # noqa: S102  # ours
+        with context.begin_transaction():
+            module["upgrade"]()
+    assert not database.reconcile(Base.metadata, fix=True)["team"].remaining
+    assert "team:red" in names
