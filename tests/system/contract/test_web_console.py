@@ -47,7 +47,7 @@ VIEWS = {
     "name/user:paypa1": "It would be refused",
     "name/user:free": "Free",
     "name/user:joining": "Pending for",
-    "name/alice": "an unnamed owner",
+    "name/carol": "an unnamed owner",
     "policies": "Another namespace",
     "policies/user": "Try names",
     "databases": "Refused copies",
@@ -80,7 +80,7 @@ def guarded(authority: Authority, tmp_path_factory: pytest.TempPathFactory) -> I
                 policy = Policy(profile=Profile.USERNAME, look_alikes=True, reserved=("login",))
                 names.put_namespace("user", policy)
                 assert names.register("user:paypal", owner="account-17")
-                assert names.register("user:alice")
+                assert names.register("user:carol")
                 assert names.register("post:al\u200bice", owner="account-18")
                 names.claims.claim("c1", "eu", "account-19", names=["user:joining"])
                 compared = [Comparison("user", 1, rows=1200, matching=1199, missing=1)]
