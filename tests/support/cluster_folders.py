@@ -39,8 +39,7 @@ class ClusterFolders(ExitStack):
         self._before_server: tuple[str, ...] = ()
         # The ports are fixed, so other test runs need other addresses.
         self._network = f"127.{random.randint(1, 250)}.{random.randint(1, 250)}"
-        self._clean = {k: v for k, v in os.environ.items() if not k.startswith("NAMESTORE_")}
-        self._clean["PATH"] = os.pathsep.join([str(BIN), os.environ["PATH"]])
+        self._environment = os.environ | {"PATH": os.pathsep.join([str(BIN), os.environ["PATH"]])}
 
     def address(self, number: int) -> str:
         """Returns the address of a machine."""
@@ -54,7 +53,7 @@ class ClusterFolders(ExitStack):
         self.hosts = {f"n{number}": self.address(number) for number in range(1, count + 1)}
         first_place = self.path / "first place"
         command = "cluster", "init", first_place, *self.hosts.values(), *options
-        created = run_program(BIN / "namestore-cli", *command, env=self._clean)
+        created = run_program(BIN / "namestore-cli", *command, env=self._environment)
         assert created.returncode == 0, created.stderr
         # Nothing may depend on the place where the files were created.
         first_place.rename(self.prod)
@@ -78,7 +77,7 @@ class ClusterFolders(ExitStack):
             process = subprocess.Popen(
                 [*self._before_server, *command, *options],
                 cwd=self.machine_of(node_id),
-                env=self._clean,
+                env=self._environment,
                 stdout=log,
                 stderr=log,
             )
@@ -107,7 +106,7 @@ class ClusterFolders(ExitStack):
     def run_as(self, caller: str, *command: object) -> subprocess.CompletedProcess[str]:
         """Runs a command beside `prod`, in a shell that had another cluster's token."""
         script = 'set -a; . "$0"; exec "$@"'
-        stale = self._clean | {"NAMESTORE_TOKEN_FILE": "other.token"}
+        stale = self._environment | {"NAMESTORE_TOKEN_FILE": "other.token"}
         environment = self.prod / caller / "environment"
         return run_program("sh", "-c", script, environment, *command, cwd=self.path, env=stale)
 
