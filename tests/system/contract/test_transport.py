@@ -12,6 +12,7 @@ import pytest
 from pysyncobj.node import Node
 
 from namestore.errors import ConfigError
+from namestore.localcluster._process import free_ports
 from namestore.server.config import TlsConfig
 from namestore.server.engines.raft.messages import SnapshotChunk, TimeoutNow
 from namestore.server.engines.raft.transport.connection import TransportLimits
@@ -60,8 +61,8 @@ def test_a_refused_connection_marks_a_peer_as_ended(stage: Stage, tls: Issue) ->
 
 
 def test_a_peer_has_not_ended_while_one_of_its_addresses_is_silent(stage: Stage) -> None:
-    with socket.create_server(("127.0.0.2", 0)) as silent:
-        port = silent.getsockname()[1]
+    (port,) = free_ports(1)  # nothing else may listen there, also not on 127.0.0.1
+    with socket.create_server(("127.0.0.2", port)) as silent:
         found = [SocketAddress(socket.AF_INET, (host, port)) for host in ("127.0.0.1", "127.0.0.2")]
         limits = TransportLimits(greeting_timeout_ms=50)
         a = stage.station("n1", sockets=Sockets(lambda host, port: found), limits=limits)
