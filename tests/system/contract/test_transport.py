@@ -61,7 +61,8 @@ def test_a_refused_connection_marks_a_peer_as_ended(stage: Stage, tls: Issue) ->
 
 
 def test_a_peer_has_not_ended_while_one_of_its_addresses_is_silent(stage: Stage) -> None:
-    (port,) = free_ports(1)  # nothing else may listen there, also not on 127.0.0.1
+    # If the kernel chose it, the station could get the same port on 127.0.0.1, and dial itself.
+    (port,) = free_ports(1)
     with socket.create_server(("127.0.0.2", port)) as silent:
         found = [SocketAddress(socket.AF_INET, (host, port)) for host in ("127.0.0.1", "127.0.0.2")]
         limits = TransportLimits(greeting_timeout_ms=50)
