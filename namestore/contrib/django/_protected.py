@@ -113,6 +113,7 @@ def all_stand_ins() -> list[StandIn]:
     """Returns one for each field in `settings.NAMESTORE["PROTECTED"]`."""
     given = getattr(settings, "NAMESTORE", None)
     fields = given.get("PROTECTED", {}) if isinstance(given, Mapping) else {}
+    del given  # it can have the token, and Django's report of an error shows local variables
     where = 'settings.NAMESTORE["PROTECTED"]'
     if not isinstance(fields, Mapping):
         raise ImproperlyConfigured(f'{where} must be a dict like {{"auth.User.username": "user"}}')
