@@ -52,6 +52,7 @@ class Run:
     @contextmanager
     def callers(self, cluster: LocalCluster, *releases: Release) -> Iterator[None]:
         """Runs a process of callers with each release during the `with` block."""
+        self.begin("nothing changes")  # before the first call, so that each call has a step
         rate = self.rate // len(releases)
         callers = [
             _Callers(release, self.path / f"callers-{number}", cluster, rate, self.timeout_seconds)
@@ -60,7 +61,6 @@ class Run:
         try:
             # On a busy machine, starting Python can take longer than the whole first change.
             wait(lambda: all(each.has_started() for each in callers), "the callers have started")
-            self.begin("nothing changes")
             time.sleep(self.calm_seconds)
             yield
             for each in callers:
