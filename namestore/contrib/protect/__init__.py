@@ -4,7 +4,9 @@
 statement inserts "alice", the triggers call an *agent*, a process beside the database. The agent
 claims user:alice at the registry, and settles the claim once the transaction has ended.
 
-    the command       install, columns, rules   create the triggers, and store the column's rule
+    the command       install                   the steps of `protect` and `unprotect`
+                      connections, objects      open transactions, and create the shared objects
+                      triggers, columns, rules  create the triggers, and store the column's rule
                       rows, owners, servers     register the names of the existing rows
                       giving_way                end a wait for a row if a migration needs the table
     in the database   objects.sql               what the triggers run; begin reading here
