@@ -1,5 +1,5 @@
 /**
- * Locks the ids of a sign-up's claims in MongoDB. See "Sign-ups" in docs/claims.md.
+ * Locks the ids of a sign-up's claims in MongoDB. See "Sign-ups" in design/documents.md.
  *
  * A sweep that finds a claim but no document must know whether the sign-up can still commit. So the
  * sign-up's transaction first inserts each id into `namestore_locks`, and deletes it again. That

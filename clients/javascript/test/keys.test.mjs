@@ -1,4 +1,4 @@
-// Owners and identities are those of every other language: see docs/documents.json.
+// Owners and identities are those of every other language: see design/documents.json.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -8,7 +8,8 @@ import { Collection } from "../dist/collection.js";
 import { keyOf, ownerOf } from "../dist/keys.js";
 import { copyOf } from "../dist/validator.js";
 
-const examples = JSON.parse(readFileSync(new URL("../../../docs/documents.json", import.meta.url)));
+const file = new URL("../../../design/documents.json", import.meta.url);
+const examples = JSON.parse(readFileSync(file));
 const store = { decode: (type, text) => TYPES[type](text) };
 const TYPES = {
   string: String,

@@ -68,10 +68,12 @@ await {
   write,
   "javascript protect": () => users.protect(),
   "javascript sweep": () => sweep(users),
+  "javascript create": () => users.create(account("new", "new")),
   "javascript rename": () => forEach((_id, names) => users.set(_id, names)),
   "javascript delete": () => forEach((_id) => users.delete(_id)),
   "mongoose protect": () => User.names().protect(),
   "mongoose sweep": () => sweep(User.names()),
+  "mongoose create": () => User.create(account("new", "new")),
   "mongoose rename": () => forEach((_id, names) => User.updateOne({ _id }, names)),
   "mongoose delete": () => forEach((_id) => User.deleteOne({ _id })),
 }[step]();
