@@ -35,8 +35,8 @@ postgres:
   connectionsMax: 8
   failover: stop
   durableStorage: false
-  # `helm install` creates the tables. Set it to false if the registry has existed before: on an empty
-  # database, every name would be free.
+  # `helm install` creates the tables if they are missing. Set it to false if you are going to restore
+  # the database.
   init: true
 
 # Voters spread evenly over the values of this label of the machines, or wait. If your machines have

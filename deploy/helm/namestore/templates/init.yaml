@@ -1,7 +1,7 @@
 {{- /*
-Creates the tables, at installation only: after the loss of the database, new tables would free every
-name. It is a hook, so that no upgrade or rollback creates it again. The chart's other objects do
-not exist yet, so its configuration is in an annotation.
+Creates the tables, at installation only: after the loss of the database, new tables would be in the
+way of its restore. It is a hook, so that no upgrade or rollback creates it again. The chart's other
+objects do not exist yet, so its configuration is in an annotation.
 */}}
 {{- if and .Values.postgres.secret .Values.postgres.init }}
 {{- $name := include "namestore.name" . }}
