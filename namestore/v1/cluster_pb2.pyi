@@ -430,7 +430,9 @@ Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
 
 @_typing.final
 class Closure(_message.Message):
-    """Why a cluster is closed, and what it may lack."""
+    """Why a cluster is closed, and what it may lack. If the cluster's revision is 0, it is closed because
+    it has no data. It may then lack everything, so `missing_after` is the beginning of 1970.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -628,7 +630,8 @@ class OpenClusterRequest(_message.Message):
     WITHOUT_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """A fence: the `revision` of a status that showed the closure. If the cluster was closed again
-    since then, the call fails with STALE_FENCE. Absent: the revision when the call arrives.
+    since then, the call fails with STALE_FENCE. So it does if the cluster has lost all its data.
+    Absent: the revision when the call arrives.
     """
     @_builtins.property
     def without(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -110,6 +110,9 @@ class ClusterServicer(object):
         """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
         names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
         Register the missing names first. Has no effect on an open cluster, so retries are safe.
+
+        It also opens a cluster without data, which refuses repairs, too. Call it only on that cluster's
+        first day, and never from a program that runs again by itself: the data may have been lost.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -49,6 +49,9 @@ class ClusterStub:
     """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
     names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
     Register the missing names first. Has no effect on an open cluster, so retries are safe.
+
+    It also opens a cluster without data, which refuses repairs, too. Call it only on that cluster's
+    first day, and never from a program that runs again by itself: the data may have been lost.
     """
     SetTime: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetTimeRequest, _cluster_pb2.SetTimeResponse]
     """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
@@ -79,6 +82,9 @@ class ClusterAsyncStub(ClusterStub):
     """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
     names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
     Register the missing names first. Has no effect on an open cluster, so retries are safe.
+
+    It also opens a cluster without data, which refuses repairs, too. Call it only on that cluster's
+    first day, and never from a program that runs again by itself: the data may have been lost.
     """
     SetTime: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetTimeRequest, _cluster_pb2.SetTimeResponse]  # type: ignore[assignment]
     """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
@@ -136,6 +142,9 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         """Opens a cluster that was restored or recovered. Until then it is closed, because it may lack
         names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
         Register the missing names first. Has no effect on an open cluster, so retries are safe.
+
+        It also opens a cluster without data, which refuses repairs, too. Call it only on that cluster's
+        first day, and never from a program that runs again by itself: the data may have been lost.
         """
 
     @_abc_1.abstractmethod
