@@ -14,6 +14,7 @@ claims user:alice at the registry, and settles the claim once the transaction ha
     the agent         agent, wire, calls        answer the triggers
                       settler, repairs          settle claims, and repair after lost commits
                       breaker, routes, watchdog limit and report outages
+    both              network                   keep others out of their connections
 """
 
 from importlib.util import find_spec

@@ -79,6 +79,9 @@ spec:
             - {name: NAMESTORE_ENDPOINTS, value: {{ quote $endpoints }}}
             - {name: NAMESTORE_CA, value: /etc/namestore/registry/ca.crt}
             - {name: NAMESTORE_TOKEN_FILE, value: /etc/namestore/token}
+            {{- if $agent.allowInsecureNetwork }}
+            - {name: NAMESTORE_ALLOW_INSECURE_NETWORK, value: "true"}
+            {{- end }}
           ports:
             - {name: agent, containerPort: 7400}
             - {name: http, containerPort: 7401}
