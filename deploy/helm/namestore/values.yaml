@@ -83,7 +83,8 @@ expectedNames: 10000000
 # agents:
 #   eu:
 #     secret: agent-eu # with the keys url, password and token; they are also files in /etc/namestore
-#     tls: false # true: the secret also has agent.pem, with a certificate and its key
+#     allowInsecureNetwork: false # true: the network is private, so clear text is allowed
+#     tls: false # agents always have TLS; true: with the certificate and key in the secret's agent.pem
 #     replicas: 2
 #     serviceType: ClusterIP
 #     serviceAnnotations: {}
