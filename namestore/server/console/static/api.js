@@ -6,6 +6,8 @@ const TOKEN = "namestore.token";
 const RETRY_MS = 1000;
 // Nodes answer within 5 s (`request_timeout_ms`), and an idle feed sends its position every 15 s.
 const ANSWER_MS = 6000, SILENCE_MS = 35_000;
+// A change waits this much longer than the node may work on it.
+const REQUEST_S = 5, MARGIN_S = 5;
 
 let session = null;
 let whenSignedOut = () => {};
@@ -37,10 +39,15 @@ export async function signIn(token) {
   try {
     session = await ask("console/session");
   } catch (error) {
-    if (error.status === 401) sessionStorage.removeItem(TOKEN);
+    if (isTurnedAway(error)) sessionStorage.removeItem(TOKEN);
     throw error;
   }
   return session;
+}
+
+// Returns whether an error of `signIn` means that the token is unknown, or has no right at all.
+export function isTurnedAway(error) {
+  return error.status === 401 || error.status === 403;
 }
 
 export function signOut() {
@@ -51,7 +58,13 @@ export function signOut() {
 // Returns the prefixes of the names for which a right applies. [""]: all names; []: none.
 export function scope(verb) {
   const prefixes = session?.rights[verb] ?? [];
-  return prefixes.includes("") ? [""] : prefixes;
+  return prefixes.filter((prefix) => !prefixes.some((other) => other !== prefix && prefix.startsWith(other)));
+}
+
+// Returns the namespaces that the token's rights name. The prefix of `claim` is a database.
+export function grantedNamespaces() {
+  const prefixes = Object.keys(session.rights).filter((verb) => verb !== "claim").flatMap(scope);
+  return [...new Set(prefixes.filter(Boolean).map((prefix) => prefix.split(":")[0]))].sort();
 }
 
 // Returns whether a right applies to a name or to all names with that prefix. null: to any name.
@@ -67,14 +80,22 @@ function headers(more) {
   return { ...(token && { Authorization: `Bearer ${token}` }), ...more };
 }
 
-async function send(path, options) {
-  let response;
+// Waits for a response or its body, and turns a failure of the connection into a problem.
+async function received(pending) {
   try {
-    response = await fetch(path, { cache: "no-store", ...options });
+    return await pending;
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new Problem({ detail: "The node does not answer. Check your connection, and that the node is running.", reason: "UNREACHABLE", retry: "same-id" });
   }
+}
+
+function within(ms, signal) {
+  return AbortSignal.any([AbortSignal.timeout(ms), signal].filter(Boolean));
+}
+
+async function send(path, options) {
+  const response = await received(fetch(path, { cache: "no-store", ...options }));
   if (response.ok) return response;
   const problem = new Problem({ status: response.status, ...(await response.json().catch(() => ({}))) });
   if (response.status === 401 && session) whenSignedOut(problem);
@@ -85,19 +106,19 @@ async function send(path, options) {
 export async function ask(path, query = {}, signal = undefined) {
   const filled = Object.entries(query).filter(([, value]) => value !== undefined && value !== "");
   const search = new URLSearchParams(filled).toString();
-  const limit = AbortSignal.timeout(ANSWER_MS);
-  const response = await send(search ? `${path}?${search}` : path, { headers: headers(), signal: signal ? AbortSignal.any([signal, limit]) : limit });
-  return response.json();
+  const response = await send(search ? `${path}?${search}` : path, { headers: headers(), signal: within(ANSWER_MS, signal) });
+  return received(response.json());
 }
 
 // Sends a request that changes or checks something. Repeating it with the same key is safe.
-export async function tell(method, path, { query = {}, body, key } = {}) {
+// `seconds` is the time that the node may take.
+export async function tell(method, path, { query = {}, body, key, signal, seconds = query.timeout ?? REQUEST_S } = {}) {
   const more = { ...(body && { "Content-Type": "application/json" }), ...(key && { "Idempotency-Key": key }) };
   const search = new URLSearchParams(query).toString();
   const response = await send(search ? `${path}?${search}` : path, {
-    method, headers: headers(more), body: body && JSON.stringify(body),
+    method, headers: headers(more), body: body && JSON.stringify(body), signal: within((seconds + MARGIN_S) * 1000, signal),
   });
-  return response.json();
+  return received(response.json());
 }
 
 export function newKey() {
@@ -141,6 +162,11 @@ export async function follow(prefix, revision, take, state, signal) {
       }
     } catch (error) {
       if (signal.aborted) return;
+      // The feed does not reach back that far, as on a cluster's first day. Nothing new is missed.
+      if (error.reason === "REVISION_COMPACTED" && !lastId && query.has("from_revision")) {
+        query.set("from_revision", error.members.oldestRevision);
+        continue;
+      }
       if (!document.hidden) state(error);
       if (error.reason === "REVISION_COMPACTED") {  // continue with new changes only
         lastId = "";

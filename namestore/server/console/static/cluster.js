@@ -55,11 +55,11 @@ async function keepShowing(place, shown, signal) {
 function remember(cluster) {
   const at = Date.now();
   const responseMs = most(cluster, "responseTimeMs");
-  const isClosed = cluster.nodes.some((node) => node.missingAfter);  // closing skips revisions
+  const isClosed = cluster.nodes.some((node) => node.missingAfter);  // closing and opening skip revisions
   if (last && !isClosed && cluster.revision >= last.revision && at > last.at) {
     seen.push({ at, changes: ((cluster.revision - last.revision) * 1000) / (at - last.at), responseMs });
   }
-  last = { at, revision: cluster.revision };
+  last = isClosed ? null : { at, revision: cluster.revision };
   while (seen.length && seen[0].at < at - KEPT_MS) seen.shift();
 }
 
@@ -69,8 +69,10 @@ function most(cluster, what) {
 }
 
 // Describes the state of the cluster in one sentence, and its consequences in another.
-function judge({ nodes, leaderId, hasQuorum, postgres }) {
+function judge({ nodes, leaderId, hasQuorum, postgres, revision }) {
+  const closed = nodes.find((node) => node.missingAfter);
   if (postgres) {
+    if (postgres.connected && closed) return judgeClosed(closed, revision);
     return postgres.connected
       ? { level: "good", title: "PostgreSQL is up", more: "It stores all names. Nodes keep no data, and any one of them is enough." }
       : { level: "bad", title: "Names cannot be registered", more: "This node cannot use PostgreSQL. Calls fail until it can." };
@@ -92,15 +94,19 @@ function judge({ nodes, leaderId, hasQuorum, postgres }) {
   if (!leaderId) {
     return { level: "bad", title: "The nodes are electing a leader", more: "This takes about a second. Until then, calls wait." };
   }
-  const { missingAfter, closedBecause } = nodes.find((node) => node.missingAfter) ?? {};
-  if (missingAfter) {
+  if (closed) return judgeClosed(closed, revision);
+  // A frozen node keeps its connections for some seconds. But so does a healthy one behind a firewall.
+  const silent = nodes.filter((node) => node.state === "connected").map((node) => node.nodeId);
+  if (silent.length) {
+    const answering = nodes.filter((node) => node.role !== undefined).length;
     return {
-      level: "bad",
-      title: "The cluster is closed",
-      more: `It is closed because ${closedBecause}, and may lack the changes after ${new Date(missingAfter).toLocaleString()}. Names cannot be registered until an operator opens it.`,
+      level: "warning",
+      title: `${answering} of ${nodes.length} nodes ${answering === 1 ? "answers" : "answer"}`,
+      more: `This node gets no answer from ${silent.join(", ")}, although the cluster still has a connection. Either a node hangs, or its address for callers cannot be used from here.`
+        + (silent.includes(leaderId) ? " If the leader hangs, calls wait until another one is elected." : ""),
     };
   }
-  if (nodes.length === 1) {
+  if (nodes.length === 1 && up) {
     return { level: "good", title: "The node is up", more: "It is the only node. While it is down, names cannot be registered." };
   }
   if (up < needed) {
@@ -109,10 +115,17 @@ function judge({ nodes, leaderId, hasQuorum, postgres }) {
   const kind = nodes.some((node) => node.isReplica) ? "voter" : "node";
   const more = spare > 0 ? `${spare === 1 ? `One ${kind}` : `${spare} ${kind}s`} can fail without an interruption.`
     : `Names can be registered. If one more ${kind} fails, they cannot.`;
-  const all = nodes.filter((node) => node.isVoter || node.isReplica), allUp = all.filter(isUp).length;
+  const all = nodes.filter((node) => node.isMember), allUp = all.filter(isUp).length;
   return allUp === all.length
     ? { level: "good", title: allUp === 1 ? "The node is up" : `All ${allUp} nodes are up`, more }
     : { level: "warning", title: `${allUp} of ${all.length} nodes are up`, more };
+}
+
+function judgeClosed({ missingAfter, closedBecause }, revision) {
+  const more = revision === 0
+    ? "It has no data. On its first day, run namestore-cli cluster open. If it has had names, bring its data back or restore a backup instead."
+    : `It is closed because ${closedBecause}, and may lack the changes after ${new Date(missingAfter).toLocaleString()}. Names cannot be registered until an operator opens it.`;
+  return { level: "bad", title: "The cluster is closed", more };
 }
 
 function parts(cluster, verdict) {
@@ -214,7 +227,7 @@ const COLUMNS = [
 const STATES = {
   serving: ["good", "up"],
   "not-serving": ["warning", "not ready"],
-  connected: ["good", "up"],  // it answers the other nodes, but not this caller
+  connected: ["warning", "connected, but no answer"],  // it hangs, or only the other nodes reach it
   unreachable: ["bad", "no answer"],
 };
 
@@ -276,7 +289,7 @@ function regions({ nodes, leaderId }) {
 }
 
 function isUp(node) {
-  return node.state === "serving" || node.state === "connected";
+  return node.state === "serving";
 }
 
 function delay(ms) {

@@ -1,73 +1,145 @@
 // Dialogs for changes: the first step shows the fields, the second one asks for confirmation.
+//
+// Invariant: once a request is sent, the dialog stays until it can say what happened, even if that
+// is unknown. Closing it would not take the request back.
 
-import { h, sentence } from "./dom.js";
 import { newKey } from "./api.js";
+import { h } from "./dom.js";
+import { fieldNamed, withLabels } from "./messages.js";
 
-// The advice for a problem, by its `retry`. Retrying does not solve other problems.
-const ADVICE = {
-  safe: "Nothing was changed: try again.",
-  "same-id": "The change may have been applied. Try again to find out: it cannot be applied twice.",
-};
+const NOT_APPLIED = "Nothing was changed: try again.";
+const UNKNOWN = "The change may have been applied. Try again to find out: it cannot be applied twice.";
+// Someone else has changed what the page showed. Other values would not help.
+const OUTDATED = ["NAME_NOT_FOUND", "NOT_OWNER", "STALE_FENCE"];
+// With these, the node has decided the request. A retry gets the answer to the first attempt.
+const DECIDED = [400, 404, 409];
 
 // Opens a dialog for a change. After the change, the view is refreshed.
 //
-// title: The change, such as "Release user:alice".
-// fields: The values to enter first: [{name, label, value, hint, optional, isFlag}].
+// title: The change, such as ["Release ", text(name)].
+// fields: The values to enter first: [{name, label, value, hint, optional, isFlag, isList}]. Each
+//   name is that of the API, so that errors can use the label instead.
 // consequences: Returns what will happen for these values, as an array of sentences or elements.
 // action: The text of the last button.
 // isLoss: True if somebody loses something.
-// run: Makes the change, given the values and a key. A retry gets the same key.
+// run: Makes the change, given the values and options for `tell`. A retry gets the same key.
+// explain: Returns sentences or elements for an error. Nothing: the node's message is shown.
+// report: Returns what to show after the change, given the answer. Default: the dialog closes.
 // next: Returns the page to show after the change, given the values. Default: the same page.
-export function change({ title, fields = [], consequences, action, isLoss = false, run, next }) {
+export function change({ title, fields = [], consequences, action, isLoss = false, run, explain, report, next }) {
   const dialog = h("dialog", { "aria-labelledby": "dialog-title" });
-  const key = newKey(), here = location.hash;
+  const here = location.hash;
+  // `waiting` aborts the request that is under way.
+  let waiting = null, isUnknown = false;
 
-  const cancel = () => h("button", { type: "button", onclick: () => dialog.close() }, "Cancel");
+  const dismiss = (label) => h("button", { type: "button", onclick: () => (waiting ? waiting.abort() : dialog.close()) }, label);
+  const paragraphs = (parts) => parts.filter(Boolean).map((each) => each instanceof Element ? each : h("p", null, each));
+  const alert = (parts) => h("div", { class: "problem", role: "alert" }, paragraphs(parts));
   const showStep = (submitted, ...parts) => dialog.replaceChildren(
     h("form", { onsubmit: (event) => { event.preventDefault(); submitted(); } },
       h("h2", { id: "dialog-title" }, title), parts));
 
-  function askForValues() {
-    const inputs = fields.map((field) => field.isFlag ? h("input", { id: `field-${field.name}`, type: "checkbox" }) : h("input", {
-      id: `field-${field.name}`, value: field.value ?? "", required: !field.optional, pattern: field.optional ? null : ".*\\S.*", autocomplete: "off", spellcheck: "false",
-      "aria-describedby": field.hint ? `hint-${field.name}` : null,
-    }));
+  function askForValues(values = {}, problem = [], wrongField = fields[0]) {
+    const inputs = fields.map((field) => inputFor(field, values[field.name] ?? field.value));
     showStep(
-      () => confirm(Object.fromEntries(fields.map((field, place) => [field.name, field.isFlag ? inputs[place].checked : inputs[place].value.trim()]))),
-      fields.map((field, place) => field.isFlag ? h("div", { class: "field flag" }, inputs[place], h("label", { for: `field-${field.name}` }, field.label)) : h("div", { class: "field" },
-        h("label", { for: `field-${field.name}` }, field.label), inputs[place],
-        field.hint && h("p", { class: "hint", id: `hint-${field.name}` }, field.hint))),
-      h("div", { class: "buttons" }, cancel(), h("button", { type: "submit", class: "main" }, "Continue")));
-    inputs[0].focus();
+      () => confirm(Object.fromEntries(fields.map((field, place) => [field.name, valueIn(field, inputs[place])]))),
+      fields.map((field, place) => labelled(field, inputs[place])),
+      alert(problem),
+      h("div", { class: "buttons" }, dismiss("Cancel"), h("button", { type: "submit", class: "main" }, "Continue")));
+    const input = inputs[fields.indexOf(wrongField)];
+    input.focus();
+    if (!wrongField.isFlag) input.setSelectionRange(input.value.length, input.value.length);
   }
 
   function confirm(values) {
-    const problem = h("p", { class: "problem", role: "alert" });
+    const key = newKey(), outcome = h("div"), stay = dismiss("Cancel");
     const button = h("button", { type: "submit", class: isLoss ? "main danger" : "main" }, action);
-    const stay = cancel();
+    const showProgress = (isBusy, content) => {
+      outcome.replaceChildren(content);
+      button.setAttribute("aria-disabled", isBusy);  // with `disabled`, it would lose the focus
+      stay.textContent = isBusy ? "Stop waiting" : isUnknown ? "Close" : "Cancel";
+    };
     showStep(async () => {
-      button.disabled = true;
-      problem.textContent = "";
-      try {
-        await run(values, key);
-        if (location.hash !== here) return;  // the user has left the page meanwhile
-        dialog.close();
-        const address = next?.(values) ?? location.hash;
-        if (address === location.hash) window.dispatchEvent(new HashChangeEvent("hashchange"));
-        else location.hash = address;
-      } catch (error) {
-        const advice = ADVICE[error.members?.retry] ?? "";
-        problem.textContent = `${sentence(error.message)} ${advice}`;
-        button.disabled = !advice;
-        if (advice) button.textContent = "Try again";
-      }
-    }, consequences(values).map((each) => h("p", null, each)), problem, h("div", { class: "buttons" }, stay, button));
+      if (waiting) return;
+      waiting = new AbortController();
+      showProgress(true, h("p", { role: "status" }, "Waiting for the node…"));
+      const { answer, error } = await run(values, { key, signal: waiting.signal }).then((answer) => ({ answer }), (error) => ({ error }));
+      waiting = null;
+      if (!error) return succeed(values, answer);
+      // An error without the node's advice, such as that of a proxy, says nothing about the change.
+      const retry = error.members?.retry ?? "same-id";
+      isUnknown = retry === "same-id" || (isUnknown && !DECIDED.includes(error.status));
+      if (!isUnknown && retry === "never") return refuse(values, error);
+      const why = error.name === "AbortError" ? "The node has not answered yet." : withLabels(error, fields);
+      showProgress(false, alert([why, isUnknown ? UNKNOWN : NOT_APPLIED]));
+      button.textContent = "Try again";
+    }, paragraphs(consequences(values)), outcome, h("div", { class: "buttons" }, stay, button));
     stay.focus();
   }
 
-  dialog.addEventListener("close", () => dialog.remove());
+  function succeed(values, answer) {
+    isUnknown = false;
+    // If the user has gone to another page meanwhile, this returns to the result.
+    const address = next?.(values) ?? here;
+    if (report) showEnd(h("div", { role: "status" }, paragraphs(report(answer))));
+    else dialog.close();
+    if (address === location.hash) refresh();
+    else if (!report) location.hash = address;
+  }
+
+  function refuse(values, error) {
+    const isOutdated = OUTDATED.includes(error.reason), explained = explain?.(error);
+    const problem = explained || [withLabels(error, fields)];
+    // Refreshing would discard a form, so it is done only if the registry differs from the page.
+    if (isOutdated || (error.status === 409 && location.hash.startsWith("#/name"))) refresh();
+    if (isOutdated) showEnd(alert(["Nothing was changed, because the page was out of date. It now shows the present state."]));
+    else if (fields.length) askForValues(values, problem, fieldNamed(fields, error.members.field));
+    else showEnd(alert(problem));
+  }
+
+  function showEnd(content) {
+    const close = dismiss("Close");
+    showStep(() => {}, content, h("div", { class: "buttons" }, close));
+    close.focus();
+  }
+
+  dialog.addEventListener("cancel", (event) => { if (waiting) event.preventDefault(); });
+  dialog.addEventListener("close", () => {
+    // A second Escape closes a dialog in any case, and so does going to another page.
+    if (waiting) return dialog.showModal();
+    dialog.remove();
+    if (isUnknown) refresh();
+    // A refresh may have removed the button that opened the dialog.
+    if (document.activeElement === document.body) document.getElementById("main").focus({ preventScroll: true });
+  });
   document.body.append(dialog);
   dialog.showModal();
   if (fields.length) askForValues();
   else confirm({});
+}
+
+// Shows the present page again, with new data. A dialog stays open.
+export function refresh() {
+  window.dispatchEvent(new Event("refresh"));
+}
+
+function inputFor(field, value) {
+  const common = { id: `field-${field.name}`, required: !field.optional, "aria-describedby": field.hint ? `hint-${field.name}` : null };
+  if (field.isFlag) return h("input", { ...common, type: "checkbox", checked: Boolean(value) });
+  if (field.isList) return h("textarea", { ...common, rows: 2, spellcheck: "false" }, (value ?? []).join("\n"));
+  return h("input", { ...common, value: value ?? "", pattern: field.optional ? null : ".*\\S.*", autocomplete: "off", spellcheck: "false" });
+}
+
+// A space can be a part of a name or an owner, so it stays. The confirmation shows it.
+function valueIn(field, input) {
+  if (field.isFlag) return input.checked;
+  return field.isList ? input.value.split("\n").filter((line) => line.trim()) : input.value;
+}
+
+function labelled(field, input) {
+  const label = h("label", { for: input.id }, field.label);
+  return [
+    field.isFlag ? h("div", { class: "field flag" }, input, label) : h("div", { class: "field" }, label, input),
+    field.hint && h("p", { class: "hint", id: `hint-${field.name}` }, field.hint),
+  ];
 }

@@ -2,6 +2,8 @@
 //
 // Invariant: text from callers only becomes text nodes and attributes, never markup.
 
+import { pieces } from "./spelling.js";
+
 const SVG = "http://www.w3.org/2000/svg";
 const SVG_TAGS = new Set(["svg", "path", "line", "title"]);
 
@@ -71,14 +73,17 @@ function kind(column) {
   return column.number ? "number" : column.long ? "long" : null;
 }
 
-// Wraps text from callers, such as a name or an owner, so that its direction affects nothing else.
+// Shows text from callers, such as a name or an owner. Its direction affects nothing else, and
+// characters that a reader would miss become signs.
 export function text(value) {
-  return h("bdi", null, value);
+  return h("bdi", null, pieces(value).map((piece) => piece.isSign ? h("bdi", { class: "sign" }, piece.text) : piece.text));
 }
 
-// Turns a message of the node into a sentence, with a capital letter and a full stop.
+// Turns a message of the node into a sentence. A message can begin with an address or the name of
+// a token, so only these words get a capital letter.
 export function sentence(message) {
-  return message.charAt(0).toUpperCase() + message.slice(1) + (/[.!?]$/.test(message) ? "" : ".");
+  const capitalized = message.replace(/^(the|this|these|there|another|too|a name) (?!lacks|may not|has no)/, (start) => start[0].toUpperCase() + start.slice(1));
+  return capitalized + (/[.!?]$/.test(message) ? "" : ".");
 }
 
 export function link(name) {

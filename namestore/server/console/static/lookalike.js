@@ -1,6 +1,6 @@
 // Shows two similar names side by side, and marks the characters that differ.
 
-import { h } from "./dom.js";
+import { h, text } from "./dom.js";
 
 const DRAWN_MAX = 60;
 // Invisible characters, which can make two names look the same.
@@ -18,19 +18,23 @@ export function drawAlike(wanted, other) {
 // Shows a name, and describes its characters beyond ASCII, which may look like others or be
 // invisible.
 export function drawStrangers(characters, label = "Requested") {
-  const drawn = characters.slice(0, DRAWN_MAX);
-  const plain = new Set([...drawn.keys()].filter((place) => drawn[place].character <= "~"));
-  return plain.size < drawn.length && h("div", { class: "alike" }, half(label, drawn, plain));
+  const first = characters.slice(0, DRAWN_MAX);
+  const plain = new Set([...first.keys()].filter((place) => first[place].character <= "~"));
+  return plain.size < first.length && h("div", { class: "alike" }, half(label, first, plain));
 }
 
-// Draws an invisible character as a coloured gap.
+// Draws an invisible character as a gap, so that it cannot change the direction of the others.
+function drawn({ character }) {
+  return INVISIBLE.test(character) ? "\u00a0" : character;
+}
+
 function half(label, characters, shared) {
   const odd = characters.filter((_, place) => !shared.has(place));
   return h("figure", null,
     h("figcaption", null, label),
     h("p", { class: "drawn" }, h("bdi", null, characters.map((each, place) =>
-      shared.has(place) ? each.character : h("mark", null, INVISIBLE.test(each.character) ? "\u00a0" : each.character)))),
-    h("ul", null, odd.map((each) => h("li", null, h("b", null, each.character), ` ${each.name || "a character without a name"} `, h("small", null, each.code)))));
+      shared.has(place) ? drawn(each) : h("mark", null, drawn(each))))),
+    h("ul", null, odd.map((each) => h("li", null, h("b", null, text(each.character)), ` ${each.name || "a character without a name"} `, h("small", null, each.code)))));
 }
 
 // Returns the places of the characters that two lists share, in order (longest common subsequence).

@@ -1,11 +1,13 @@
 // The frame of the page: sign-in, navigation according to the user's rights, and the current view.
 
-import { hasToken, may, onSignedOut, signIn, signOut } from "./api.js";
-import { announce, h, sentence } from "./dom.js";
+import { hasToken, isTurnedAway, may, onSignedOut, signIn, signOut } from "./api.js";
+import { announce, h, sentence, text } from "./dom.js";
 import { showChanges } from "./changes.js";
 import { showCluster } from "./cluster.js";
 import { showDatabases } from "./databases.js";
-import { showName, showNames } from "./names.js";
+import { showNames } from "./name-list.js";
+import { showName, showSearch } from "./names.js";
+import { notePlace, restorePlace } from "./place.js";
 import { showPolicies, showPolicy } from "./policies.js";
 import { askWho, tokenFromProvider } from "./sign-in.js";
 
@@ -16,7 +18,7 @@ const query = document.getElementById("query");
 const PAGES = [
   { path: "", label: "Cluster", isShown: () => true },
   { path: "names", label: "Names", isShown: () => may("list") },
-  { path: "policies", label: "Policies", isShown: () => may("policy", "") || may("list", "") },
+  { path: "policies", label: "Policies", isShown: () => may("policy") || may("list", "") },
   { path: "databases", label: "Databases", isShown: () => may("claim") || may("operate") || may("list", "") },
   { path: "changes", label: "Changes", isShown: () => may("watch") },
 ];
@@ -37,21 +39,23 @@ function route() {
 }
 
 async function show() {
+  notePlace(main);
   leaving.abort();
-  document.querySelector("dialog")?.close();
   leaving = new AbortController();
   const signal = leaving.signal;
   const { page, value, parameters } = route();
-  const place = h("div", { class: "page" });
+  const place = waitingPage("Loading…");
   main.replaceChildren(place);
   showNavigation(page === "name" ? "names" : page);
-  query.value = page === "name" ? value : page === "names" ? parameters.get("begin") ?? "" : "";
+  const begin = parameters.get("begin") ?? "";
+  query.value = page === "name" || page === "search" ? value : page === "names" && begin ? `${begin}*` : "";
   try {
     if (page === "name" && value) await showName(place, value, signal);
-    else if (page === "names") await showNames(place, parameters.get("begin") ?? "", parameters.get("owner") ?? "", signal);
+    else if (page === "search" && value) await showSearch(value, signal);
+    else if (page === "names") await showNames(place, begin, parameters.get("owner") ?? "", signal);
     else if (page === "policies" && value) await showPolicy(place, value, signal);
     else if (page === "policies") await showPolicies(place, signal);
-    else if (page === "changes") await showChanges(place, parameters.get("begin") ?? "", signal);
+    else if (page === "changes") await showChanges(place, begin, signal);
     else if (page === "databases") await showDatabases(place, signal);
     else await showCluster(place, signal);
   } catch (error) {
@@ -62,6 +66,11 @@ async function show() {
       error.members?.retry === "never" ? "" : h("button", { type: "button", onclick: show }, "Try again"));
     if (!error.members) throw error;
   }
+  if (!signal.aborted) restorePlace(main);
+}
+
+function waitingPage(message) {
+  return h("div", { class: "page" }, h("p", { class: "loading", role: "status" }, message));
 }
 
 function showNavigation(current) {
@@ -78,7 +87,7 @@ async function enter(token) {
   document.getElementById("cluster-name").textContent = session.clusterName;
   document.getElementById("search").hidden = !may("check") && !may("read") && !may("register");
   document.getElementById("account").replaceChildren(...(session.caller ? [
-    h("span", { title: "You are signed in as" }, session.caller),
+    h("span", { title: "You are signed in as" }, text(session.caller)),
     hasToken() && h("button", { type: "button", class: "quiet", onclick: () => leave("") }, "Sign out"),
   ].filter(Boolean) : []));
   await show();
@@ -96,13 +105,12 @@ function leave(message) {
 
 document.getElementById("search").addEventListener("submit", (event) => {
   event.preventDefault();
-  const wanted = query.value.trim();
-  if (!wanted) return;
+  // A space at the end can be a part of a name. Before its namespace, it cannot.
+  const wanted = query.value.includes(":") ? query.value.trimStart() : query.value;
+  if (!wanted.trim()) return;
   main.focus({ preventScroll: true });  // to the result; a phone hides its keyboard
-  const isBeginning = wanted.endsWith("*") || wanted.endsWith(":");
-  const target = isBeginning && may("list")
-    ? `#/names?${new URLSearchParams({ begin: wanted.replace(/\*$/, "") })}`
-    : `#/name/${encodeURIComponent(wanted)}`;
+  const mayBePrefix = /(\*\s*|:)$/.test(wanted);
+  const target = `#/${mayBePrefix ? "search" : "name"}/${encodeURIComponent(wanted)}`;
   if (location.hash === target) show();
   else location.hash = target;
 });
@@ -122,20 +130,25 @@ document.addEventListener("keydown", (event) => {
 
 window.addEventListener("hashchange", () => {
   if (header.hidden) return;
-  show().then(() => {
-    announce(document.title);
-    if (document.activeElement === document.body) main.focus({ preventScroll: true });
-    window.scrollTo(0, 0);
-  });
+  document.querySelector("dialog")?.close();
+  show().then(() => announce(document.title));
+});
+
+window.addEventListener("refresh", () => {
+  if (!header.hidden) show();
 });
 
 onSignedOut(() => leave("Your token is no longer valid. Sign in again."));
+main.replaceChildren(waitingPage(location.search ? "Signing you in with your identity provider…" : "Loading…"));
 let given;
 try {
   given = await tokenFromProvider();
   await enter(given);
 } catch (error) {
-  if (error.status === 401) await leave(given || error.isFromProvider ? error.message : "");
+  // Status 401 without a new token is the usual first visit, which needs no explanation.
+  if (error.isFromProvider || isTurnedAway(error)) await leave(given || error.isFromProvider || error.status === 403 ? error.message : "");
   else main.replaceChildren(h("div", { class: "page" }, h("h1", null, "The node cannot answer"), h("p", null, sentence(error.message)),
-    h("button", { type: "button", onclick: () => location.reload() }, "Try again")));
+    h("div", { class: "buttons" },
+      h("button", { type: "button", onclick: () => location.reload() }, "Try again"),
+      hasToken() && h("button", { type: "button", onclick: () => leave("") }, "Sign out"))));
 }

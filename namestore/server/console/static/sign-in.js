@@ -2,11 +2,13 @@
 //
 // The provider sends them back to this page with a code, which the node exchanges for a token.
 
-import { ask, Problem, tell } from "./api.js";
+import { Problem, tell } from "./api.js";
 import { h, sentence } from "./dom.js";
 
 // What this tab stores while its user is at the provider.
 const UNDER_WAY = "namestore.signing-in";
+// The node waits this long for a provider. For a token, it may ask twice.
+const PROVIDER_S = 5;
 
 // Shows the ways to sign in. `enter` receives a token and shows the console.
 export async function askWho(place, enter, message) {
@@ -17,6 +19,7 @@ export async function askWho(place, enter, message) {
   const submitted = async (event) => {
     event.preventDefault();
     button.disabled = true;
+    button.textContent = "Signing in…";
     try {
       await enter(token.value.trim());
     } catch (error) {
@@ -24,6 +27,7 @@ export async function askWho(place, enter, message) {
       token.select();
     }
     button.disabled = false;
+    button.textContent = "Sign in";
   };
   const others = h("div", { class: "providers" });
   place.replaceChildren(h("div", { class: "page sign-in" },
@@ -33,9 +37,28 @@ export async function askWho(place, enter, message) {
       h("p", { class: "hint" }, "This tab forgets it when you close it."), problem, button),
     others));
   token.focus();
-  const providers = await ask("console/providers").catch(() => []);
-  others.replaceChildren(...providers.map((provider) =>
-    h("button", { type: "button", onclick: () => leaveFor(provider) }, `Sign in with ${new URL(provider.issuer).host}`)));
+  await showProviders(others);
+}
+
+async function showProviders(place) {
+  const status = h("p", { class: "loading", role: "status" }, "Looking for identity providers…");
+  const failed = (message) => [h("p", { class: "problem", role: "alert" }, message),
+    h("button", { type: "button", onclick: () => showProviders(place) }, "Try again")];
+  const offer = (provider) => {
+    const { host } = new URL(provider.issuer);
+    if (!provider.address) return failed(`The node cannot use ${host} now, and asks it again after half a minute. The node's log has the reason.`);
+    return h("button", { type: "button", onclick: () => {
+      status.textContent = `Waiting for ${host}…`;
+      place.append(status);
+      leaveFor(provider);
+    } }, `Sign in with ${host}`);
+  };
+  place.replaceChildren(status);
+  try {
+    place.replaceChildren(...(await tell("GET", "console/providers", { seconds: PROVIDER_S })).flatMap(offer));
+  } catch (error) {
+    place.replaceChildren(...failed(sentence(error.message)));
+  }
 }
 
 function random() {
@@ -81,8 +104,8 @@ export async function tokenFromProvider() {
       throw new Problem({ detail: `${issuer} did not sign you in: ${answer.get("error_description") ?? answer.get("error")}` });
     }
     const body = { issuer, code: answer.get("code"), codeVerifier: verifier, redirectUri: here() };
-    return (await tell("POST", "console/token", { body })).token;
+    return (await tell("POST", "console/token", { body, seconds: 2 * PROVIDER_S })).token;
   } catch (error) {
-    throw Object.assign(error, { status: 401, isFromProvider: true });
+    throw Object.assign(error, { isFromProvider: true });
   }
 }

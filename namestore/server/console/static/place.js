@@ -1,0 +1,35 @@
+// Keeps the reader's place on a page, so that going back returns to the link that was followed.
+
+// By the id of an entry in the browser's history: {top, address, number}.
+const places = new Map();
+let shownId = null;
+
+history.scrollRestoration = "manual"; // the browser would scroll before the page has its data
+
+// Stores values in the present entry of the browser's history. `history.state` has them.
+export function keep(values) {
+  history.replaceState({ ...history.state, ...values }, "");
+}
+
+// Notes the scroll position and the link with the focus. Call it before the page is replaced.
+export function notePlace(main) {
+  const address = document.activeElement?.getAttribute("href");
+  const number = linksTo(main, address).indexOf(document.activeElement);
+  if (shownId) places.set(shownId, { top: window.scrollY, address, number });
+  shownId = null;
+}
+
+// Returns to the noted place, or else goes to the top. Call it once the new page is complete.
+export function restorePlace(main) {
+  shownId = history.state?.id ?? `${Date.now()}-${Math.random()}`;
+  keep({ id: shownId });
+  const { top = 0, address, number } = places.get(shownId) ?? {};
+  const link = linksTo(main, address)[number];
+  if (link) link.focus({ preventScroll: true });
+  else if (document.activeElement === document.body) main.focus({ preventScroll: true });
+  window.scrollTo(0, top);
+}
+
+function linksTo(main, address) {
+  return [...main.querySelectorAll("a")].filter((link) => link.getAttribute("href") === address);
+}
