@@ -88,8 +88,10 @@ export function change({ title, fields = [], consequences, action, isLoss = fals
   }
 
   function refuse(values, error) {
-    const isOutdated = OUTDATED.includes(error.reason), explained = explain?.(error);
-    const problem = explained || [withLabels(error, fields)];
+    // A dialog asks whether a row is gone if the page knows of one, or cannot know.
+    const hasNewRow = error.reason === "BELONGS_TO_ROW" && !fieldNamed(fields, "row_is_gone");
+    const isOutdated = OUTDATED.includes(error.reason) || hasNewRow;
+    const problem = explain?.(error) || [withLabels(error, fields)];
     // Refreshing would discard a form, so it is done only if the registry differs from the page.
     if (isOutdated || (error.status === 409 && location.hash.startsWith("#/name"))) refresh();
     if (isOutdated) showEnd(alert(["Nothing was changed, because the page was out of date. It now shows the present state."]));

@@ -82,7 +82,7 @@ export function text(value) {
 // Turns a message of the node into a sentence. A message can begin with an address or the name of
 // a token, so only these words get a capital letter.
 export function sentence(message) {
-  const capitalized = message.replace(/^(the|this|these|there|another|too|a name) (?!lacks|may not|has no)/, (start) => start[0].toUpperCase() + start.slice(1));
+  const capitalized = message.replace(/^(the|this|these|there|another|too|a name|a row) (?!lacks|may not|has no)/, (start) => start[0].toUpperCase() + start.slice(1));
   return capitalized + (/[.!?]$/.test(message) ? "" : ".");
 }
 

@@ -48,7 +48,8 @@ async function show() {
   main.replaceChildren(place);
   showNavigation(page === "name" ? "names" : page);
   const begin = parameters.get("begin") ?? "";
-  query.value = page === "name" || page === "search" ? value : page === "names" && begin ? `${begin}*` : "";
+  const searched = page === "name" || page === "search" ? value : page === "names" && begin ? `${begin}*` : "";
+  query.value = /\p{Bidi_Control}/u.test(searched) ? "" : searched;  // a field would show it reversed
   try {
     if (page === "name" && value) await showName(place, value, signal);
     else if (page === "search" && value) await showSearch(value, signal);
