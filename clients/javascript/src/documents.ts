@@ -21,7 +21,15 @@ import { CollectionLabel } from "./label.js";
 import { heal, type ReconcileOptions, reconcile } from "./reconcile.js";
 import type { Report } from "./report.js";
 import { isChosen, SlugSearch, wordsOf } from "./slugs.js";
-import { type FieldChange, GRACE_MS, type Plan, rowsOf, Stamps, type Swept } from "./stamps.js";
+import {
+  type FieldChange,
+  GRACE_MS,
+  type Plan,
+  rowsOf,
+  Stamps,
+  type Swept,
+  sleep,
+} from "./stamps.js";
 import type { Document, Store } from "./store.js";
 import { watchedBy } from "./testing/watched.js";
 import { checkKeys } from "./transport.js";
@@ -217,9 +225,11 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    * Makes MongoDB refuse every other write of these names, their scopes and the stamp. It cannot
    * refuse a deletion. Run it once, and after you add a field. It needs the role `dbAdmin`.
    *
-   * It keeps the collection's validator. It is safe beside writers, and repeating it is safe.
+   * It keeps the collection's validator. It is safe beside writers, and repeating it is safe. It
+   * also converts a collection that an earlier version has written, which takes ten seconds longer.
    *
-   * @throws {DocumentsSkipped} Documents fail the present validator, which is then unchanged.
+   * @throws {DocumentsSkipped} Documents fail the application's validator, so they cannot be
+   *   protected or converted. Repair them, and repeat the call.
    * @throws {ConfigError} The validator or an index does not fit.
    */
   async protect(): Promise<void> {
@@ -229,7 +239,11 @@ export class UniqueNames<Field extends string, Other extends string = never> {
       path,
       scope: scope && !key.includes(scope) ? scope : undefined, // a key never changes anyway
     }));
-    await this.#collection.store.protect(guarded);
+    if (await this.#collection.store.protect(guarded)) {
+      // The collection was converted. A call that began before can still write a bare hash.
+      await sleep(GRACE_MS);
+      await this.#collection.store.renewCopies();
+    }
   }
 
   /** Removes all that `protect` has added to the collection's validator. Repeating it is safe. */

@@ -9,11 +9,13 @@
  *   works only if the stamp is still the one that the caller has read.
  * - A `lock` is the open transaction of a sign-up; see locks.ts.
  * - Each write of a name also writes a *copy* of it, the `_id` and a *seal* into the field `COPY`.
- *   The rules in validator.ts demand these, and so refuse all other writers.
+ *   The rules in validator.ts demand these, and so refuse all other writers. A copy needs the
+ *   collection's *secret*, which the store learns before each sign-up and each change.
  * - The *origin* is a text that tells the collection from any other, and from a restored dump.
  */
 
 import type { ClientSession, Collection, Document, ObjectId, UUID } from "mongodb";
+import { COPY, copyOf, SEAL } from "./copies.js";
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { withValue } from "./fields.js";
 import { soleMatch } from "./keys.js";
@@ -27,7 +29,7 @@ import {
 } from "./locks.js";
 import { type Key, type Lock, STAMP, type Store } from "./store.js";
 import { checkKeys } from "./transport.js";
-import { COPY, checkIndex, copyOf, SEAL, setRules } from "./validator.js";
+import { checkIndex, type Described, renewCopies, secretForWrites, setRules } from "./validator.js";
 
 export { COPY, STAMP };
 
@@ -92,13 +94,19 @@ export function mongodb<Schema extends Document>(
     throw new ConfigError("call origin() of the store first");
   };
 
+  let secret: string | null = null;
+  const learnSecret = (described: Described) => {
+    secret = secretForWrites(described);
+    return described;
+  };
+
   const updateOf: MongoStore["updateOf"] = (key, stamp, values, lock) => {
     const update = { $set: {} as Document, $unset: {} as Document };
     for (const [path, value] of Object.entries(values)) {
       const operator = value === null ? update.$unset : update.$set; // $unset ignores its ""
       operator[path] = value ?? "";
-      operator[`${COPY}.${path}`] = copyOf(value) ?? "";
-      update.$set[`${COPY}._id`] = copyOf(key._id);
+      operator[`${COPY}.${path}`] = copyOf(value, secret) ?? "";
+      update.$set[`${COPY}._id`] = copyOf(key._id, secret);
       update.$set[`${COPY}.${SEAL}`] = knownBson().seal;
     }
     const session = lock?.session as ClientSession | undefined;
@@ -124,7 +132,7 @@ export function mongodb<Schema extends Document>(
       }
       if (isSharded) await checkShardKey(collection, keyFields);
       if (isForTests) await createCollection(collection.db, collection.collectionName);
-      const { uuid } = await describe(collection);
+      const { uuid } = learnSecret(await describe(collection));
       // Any ObjectId would do, and `hello` always has this one.
       bson = bsonOf(hello.topologyVersion.processId, uuid);
       const digits = uuid.toHexString(false);
@@ -169,6 +177,10 @@ export function mongodb<Schema extends Document>(
       }
     },
 
+    async readSecret() {
+      learnSecret(await describe(collection));
+    },
+
     async update(key, stamp, values) {
       if (!bson) await store.origin();
       const { filter, update, options } = updateOf(key, stamp, values);
@@ -183,6 +195,7 @@ export function mongodb<Schema extends Document>(
     transactions: {
       async hasOrigin(text) {
         const found = await listed(collection);
+        if (found) learnSecret(found);
         return found !== undefined && text.includes(found.uuid.toHexString(false));
       },
       withKey: (document) => ({ ...document, _id: document._id ?? new (knownBson().ObjectId)() }),
@@ -210,8 +223,15 @@ export function mongodb<Schema extends Document>(
     },
 
     async protect(fields) {
-      const { options: present } = await describe(collection);
-      await setRules(collection, fields, { present, seal: knownBson().seal, write: WRITE });
+      const described = await describe(collection);
+      await setRules(collection, fields, { described, seal: knownBson().seal, write: WRITE });
+      await store.renewCopies();
+      return secretForWrites(described) === null;
+    },
+
+    async renewCopies() {
+      const described = await describe(collection);
+      await renewCopies(collection, { described, seal: knownBson().seal, write: WRITE });
     },
 
     positions: {

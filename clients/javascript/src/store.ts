@@ -39,7 +39,7 @@ export interface Lock {
 
 /** With these, a sign-up inserts its document once, complete. */
 export interface Transactions {
-  /** Returns whether the collection exists, and still has this origin. */
+  /** Returns whether the collection exists, and still has this origin. It also learns the secret. */
   hasOrigin(text: string): Promise<boolean>;
   /** Returns the document with the fields of the key that the store generates. */
   withKey(document: Document): Document;
@@ -69,6 +69,8 @@ export interface Store {
    * @param guarded The document's names and their scopes, by their dotted paths.
    */
   insert(document: Document, guarded?: Document, lock?: Lock): Promise<Document | null>;
+  /** Learns the secret for the copies of the next `update`, which `protect` may have changed. */
+  readSecret(): Promise<void>;
   /** Sets dotted paths, or removes those that are null. Returns false if the condition failed. */
   update(key: Key, stamp: string | null, values: Document): Promise<boolean>;
   /** Returns false if the condition failed. */
@@ -82,8 +84,14 @@ export interface Store {
   check(paths: readonly string[]): Promise<void>;
   /** A `TestRegistry` calls it. The store then accepts any server, and a dropped collection. */
   useForTests(): void;
-  /** Makes the store refuse other writers of these fields. Null undoes that for all fields. */
-  protect(fields: readonly Guarded[] | null): Promise<void>;
+  /**
+   * Makes the store refuse other writers of these fields. Null undoes that for all fields.
+   *
+   * Returns whether it has converted a collection of format 1.
+   */
+  protect(fields: readonly Guarded[] | null): Promise<boolean>;
+  /** Replaces the copies that were not made with this collection's secret. */
+  renewCopies(): Promise<void>;
   /** How far sweeps have read the registry's changes. A restore rewinds it with the documents. */
   positions: {
     get(key: string): Promise<string | null>;

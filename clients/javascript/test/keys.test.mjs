@@ -5,8 +5,8 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { Binary, Decimal128, Double, Long, ObjectId, UUID } from "mongodb";
 import { Collection } from "../dist/collection.js";
+import { copyOf } from "../dist/copies.js";
 import { keyOf, ownerOf } from "../dist/keys.js";
-import { copyOf } from "../dist/validator.js";
 
 const file = new URL("../../../design/documents.json", import.meta.url);
 const examples = JSON.parse(readFileSync(file));
@@ -61,5 +61,5 @@ test("an origin has the documented identity", async () => {
 });
 
 test("a name has the documented hash", () => {
-  for (const { text, hash } of examples.hashes) assert.equal(copyOf(text), BigInt(hash));
+  for (const { text, hash } of examples.hashes) assert.equal(copyOf(text, null), BigInt(hash));
 });

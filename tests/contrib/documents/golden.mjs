@@ -66,12 +66,13 @@ async function sweep(names) {
 
 await {
   write,
-  "javascript protect": () => users.protect(),
+  // It knows only one of the protected fields, like a program for another kind of documents.
+  "javascript protect": () =>
+    new UniqueNames({ ...options, store, fields: { username: "user" } }).protect(),
   "javascript sweep": () => sweep(users),
   "javascript create": () => users.create(account("new", "new")),
   "javascript rename": () => forEach((_id, names) => users.set(_id, names)),
   "javascript delete": () => forEach((_id) => users.delete(_id)),
-  "mongoose protect": () => User.names().protect(),
   "mongoose sweep": () => sweep(User.names()),
   "mongoose create": () => User.create(account("new", "new")),
   "mongoose rename": () => forEach((_id, names) => User.updateOne({ _id }, names)),
