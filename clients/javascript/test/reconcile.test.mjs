@@ -60,11 +60,11 @@ for (const holder of ["seeded", "stranger"]) {
     await users.create({ _id: "ann", username: "ann" });
     await collection.insertOne({ _id: "seeded", username: "admin" });
     const standIn = `namestore.copy.${database}`;
-    const adopt = (owner, label) =>
-      client.databases.adopt([{ name: `${namespace}:admin`, owner }], { database: label });
+    const adopt = (owner, database, identity) =>
+      client.databases.adopt([{ name: `${namespace}:admin`, owner }], { database, identity });
     await adopt(holder, "us");
     if (holder === "stranger") for (const label of ["us", "jp"]) await adopt("seeded", label);
-    await adopt(standIn, database);
+    await adopt(standIn, database, await users.identity());
 
     await users.reconcile({ fix: true, release: true });
     assert.ok((await held()).admin.includes(standIn));
