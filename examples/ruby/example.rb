@@ -12,6 +12,7 @@ NAMES = V1::NameRegistry::Stub.new(
     "grpc.keepalive_timeout_ms" => 5_000,
     "grpc.http2.ping_timeout_ms" => 5_000,
     "grpc.http2.max_pings_without_data" => 0,
+    "grpc.max_reconnect_backoff_ms" => 5_000,
     "grpc.enable_http_proxy" => 0,
     "grpc.service_config" => File.read("service-config.json"),
   },
@@ -23,7 +24,7 @@ def write(rpc, request)
   attempts = 0
   begin
     NAMES.public_send(rpc, request, metadata: TOKEN, deadline: Time.now + 5)
-  rescue GRPC::DeadlineExceeded, GRPC::Unavailable, GRPC::Aborted
+  rescue GRPC::DeadlineExceeded, GRPC::Unavailable, GRPC::Aborted, GRPC::Cancelled
     retry if (attempts += 1) < 3
     raise # the write may have been applied
   end
