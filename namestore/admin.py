@@ -1,4 +1,4 @@
-"""The types of `names.cluster` and `names.databases`, for operators and integrations.
+"""The types of `names.cluster`, `names.databases` and `erase`, for operators and integrations.
 
 An application that only registers and looks up names needs none of them. The types for databases
 are provisional: a minor release may change them; see docs/public-api.md.
@@ -28,6 +28,7 @@ from namestore.client.values.databases import (
     DatabaseReset,
     Sighting,
 )
+from namestore.client.values.names import EraseResult
 
 __all__ = [
     # Nodes
@@ -43,6 +44,8 @@ __all__ = [
     "Score",
     "Weights",
     "Backup",
+    # Erasing
+    "EraseResult",
     # Databases
     "DatabaseCalls",
     "Adoption",
