@@ -20,10 +20,9 @@ say("arguments: " + " ".join(sys.argv[1:]))
 if how.isdigit():
     say("this is why it failed")
     sys.exit(int(how))
-if how == "deaf":
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
-else:
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+# With a handler and `signal.pause`, a signal that arrives just before the pause would be missed.
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 say("ready")
-while True:
-    signal.pause()
+signal.sigwait([signal.SIGTERM])
+while how == "deaf":
+    signal.sigwait([signal.SIGTERM])
