@@ -1,5 +1,5 @@
 #!/bin/bash
-# Unpacks Debian 13's etcd (3.5) into build/etcd, where the benchmarks look for it first.
+# Unpacks Debian 13's etcd (3.5) and its tools into build/, where the benchmarks look for them first.
 # It also runs on Debian 12, whose own package is 3.4. The script installs nothing, needs no root,
 # and leaves the system's package lists unchanged. apt verifies the package's signature.
 set -euo pipefail
@@ -15,7 +15,9 @@ options=(
     -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work/cache" -o "APT::Sandbox::User=$(id -un)"
 )
 apt-get "${options[@]}" update
-(cd "$work" && apt-get "${options[@]}" download etcd-server)
-dpkg-deb --extract "$work"/etcd-server_*.deb "$work/files"
-install -D "$work/files/usr/bin/etcd" build/etcd
+(cd "$work" && apt-get "${options[@]}" download etcd-server etcd-client)
+for package in "$work"/etcd-*.deb; do
+    dpkg-deb --extract "$package" "$work/files"
+done
+install -D --target-directory=build "$work"/files/usr/bin/{etcd,etcdctl,etcdutl}
 echo "build/etcd: $(build/etcd --version | sed -n 1p)"
