@@ -18,7 +18,7 @@ from tests.support.protected import Site, held, run_cli
 from tests.support.served_node import served_node
 from tests.system.contract.test_erased_scopes import SCOPED, post_and_delete, write
 from tests.system.contract.test_owners import events
-from tests.system.upgrade.releases import PRESENT, CommitMissing, Release, unpack_last
+from tests.system.upgrade.releases import EARLIER, PRESENT, CommitMissing, Release, unpack
 
 pytestmark = [pytest.mark.cluster, pytest.mark.full]
 
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.full]
 @pytest.fixture(scope="module")
 def earlier(tmp_path_factory: pytest.TempPathFactory) -> Release:
     try:
-        return unpack_last(tmp_path_factory.mktemp("releases") / "last")
+        return unpack(EARLIER["0.1.0"], tmp_path_factory.mktemp("releases") / "last")
     except CommitMissing as missing:
         pytest.skip(str(missing))
 
