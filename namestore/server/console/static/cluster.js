@@ -134,6 +134,7 @@ function parts(cluster, verdict) {
   return [
     h("h1", { class: `verdict ${verdict.level}` }, verdict.title),
     h("p", { class: "lead" }, verdict.more),
+    cluster.versionDifference && h("p", { class: "note" }, sentence(cluster.versionDifference)),
     warnings(cluster.nodes),
     h("dl", { class: "figures" },
       figure("Names", number(cluster.nameCount)),
