@@ -1,7 +1,8 @@
-"""In all three programs, no option takes another option as its value."""
+"""In all three programs, no option takes another option as its value, and no summary is cut."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -29,6 +30,16 @@ def test_each_option_of_each_command_refuses_a_missing_value(program: click.Comm
             for following in ("--help", f"{options[-1].opts[0]}=1", "--"):
                 with pytest.raises(click.BadParameter, match="it is missing before"):
                     command.make_context(command.name, [option.opts[0], following])
+
+
+@pytest.mark.parametrize("program", (cli, server, local_cluster), ids=("cli", "server", "local"))
+def test_no_summary_of_a_command_is_cut_on_a_narrow_terminal(program: click.Command) -> None:
+    cut = []
+    for command in commands_of(program):
+        # click leaves two of the terminal's 80 columns empty.
+        text = command.get_help(click.Context(command, terminal_width=78))
+        cut += re.findall(r"(?m)^  [a-z-]+  .*\.\.\.$", text)
+    assert cut == []
 
 
 def test_an_unset_variable_does_not_make_a_dry_run_real(tmp_path: Path) -> None:
