@@ -1,0 +1,117 @@
+"""The command `erase`: it asks for confirmation, erases an owner, and reports the result."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from itertools import islice
+from typing import TYPE_CHECKING
+
+import click
+
+from namestore._platform.terminal import tell
+from namestore.cli.options import (
+    CliSession,
+    command,
+    owner_option,
+    request_id_option,
+    row_is_gone_option,
+)
+from namestore.cli.output import DONE, REFUSED, record_line, shown
+from namestore.errors import PermissionDenied
+
+if TYPE_CHECKING:
+    from namestore import NameStore
+
+# How many of an owner's names `erase` shows before it asks.
+_SHOWN_BEFORE_ERASING = 20
+
+
+@command("erase")
+@click.option("--namespace", default="", help="Erase only in this namespace.  [default: in all]")
+@click.option(
+    "--scope",
+    "scopes",
+    metavar="PREFIX",
+    multiple=True,
+    help="Also erase the past of the deleted names in this scope of the person, such as post:17/. "
+    "A scope that equals --owner always counts, unless it is a number.",
+)
+@row_is_gone_option
+@click.option(
+    "--purge",
+    is_flag=True,
+    help="Make the nodes remove the data from their files now.  [default: within a day]",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@request_id_option
+@owner_option
+def erase_command(
+    session: CliSession,
+    namespace: str,
+    scopes: tuple[str, ...],
+    row_is_gone: bool,
+    purge: bool,
+    yes: bool,
+    request_id: bytes | None,
+) -> int:
+    """Release all names of --owner, and erase its history.
+
+    Delete the account and its posts in your application first. This cannot be undone. Hold-backs,
+    logs and backups can keep names for some time. If the command is interrupted, run it again. The
+    exit code is 1 if you decline.
+    """
+    owner = session.owner
+    if not owner:
+        raise click.UsageError("give the owner to erase with --owner.")
+    if not yes and not sys.stdin.isatty():
+        raise click.UsageError("there is no terminal to confirm this; to confirm, add --yes.")
+    with session.existing_store() as store:
+        if not yes and not _confirm_erasure(store, owner, namespace, scopes):
+            tell("nothing was erased")
+            return REFUSED
+        result = store.erase(
+            owner,
+            namespace=namespace,
+            scopes=scopes,
+            row_is_gone=row_is_gone,
+            purge=purge,
+            request_id=request_id,
+            timeout=session.timeout,
+        )
+    value = {
+        "erased": True,
+        "namespace": namespace or None,
+        "released": int(result),
+        "still_held": result.still_held,
+        "still_held_examples": result.still_held_examples,
+    }
+    line = f"erased  names released: {result:,}"
+    if result.still_held:
+        line += f"  still held in its scopes: {result.still_held:,}"
+    session.result(line, value)
+    if result.still_held:
+        for name in result.still_held_examples:
+            tell(f"still held: {shown(name)}")
+        tell(
+            "names that are still held keep their past. Delete their rows, or reconcile if those "
+            "are gone, and erase again"
+        )
+    if purge:
+        tell("one node has purged its files; for the others, see has_erased_data in --json status")
+    return DONE
+
+
+def _confirm_erasure(store: NameStore, owner: str, namespace: str, scopes: Sequence[str]) -> bool:
+    """Shows the owner's first names, and asks whether to erase it."""
+    try:
+        owned = store.list(namespace and f"{namespace}:", owner=owner)
+        records = list(islice(owned, _SHOWN_BEFORE_ERASING + 1))
+        lines = [record_line(record) for record in records[:_SHOWN_BEFORE_ERASING]]
+        lines += ["and more"] * (len(records) > _SHOWN_BEFORE_ERASING)
+        tell("\n".join(lines) or "this owner holds no names, but may have held some")
+    except PermissionDenied:
+        tell("the names of this owner cannot be shown without the right list")
+    for scope in scopes:
+        tell(f"the deleted names in {shown(scope)} lose their past too, whoever owned them")
+    return click.confirm(f"Erase {shown(owner)}? This cannot be undone.", err=True)
