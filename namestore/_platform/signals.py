@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 # Less than the 10 seconds after which Docker kills a container.
@@ -27,7 +27,37 @@ def exit_on_sigterm() -> None:
     that process has no handler.
     """
     if os.getpid() == 1:
-        signal.signal(signal.SIGTERM, lambda *_: os._exit(_TERMINATED))
+        signal.signal(signal.SIGTERM, _exit_terminated)
+
+
+def _exit_terminated(*_: object) -> None:
+    os._exit(_TERMINATED)
+
+
+@contextmanager
+def before_sigterm(action: Callable[[], None]) -> Iterator[None]:
+    """If SIGTERM ends the process during a block, runs an action first.
+
+    It does nothing outside the main thread, or if the program handles that signal itself.
+    """
+    previous = signal.getsignal(signal.SIGTERM)
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or previous not in (signal.SIG_DFL, _exit_terminated):
+        yield
+        return
+
+    def end(*_: object) -> None:
+        try:
+            action()
+        finally:
+            signal.signal(signal.SIGTERM, previous)
+            signal.raise_signal(signal.SIGTERM)
+
+    signal.signal(signal.SIGTERM, end)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)
 
 
 @contextmanager
