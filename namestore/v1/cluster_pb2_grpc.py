@@ -111,8 +111,9 @@ class ClusterServicer(object):
         names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
         Register the missing names first. Has no effect on an open cluster, so retries are safe.
 
-        It also opens a cluster without data, which refuses repairs, too. Call it only on that cluster's
-        first day, and never from a program that runs again by itself: the data may have been lost.
+        It also opens a cluster without data, which refuses repairs and reads of names, too. The data may
+        have been lost. So call it only on that cluster's first day, after Status has shown no names at
+        any node, and never from a program that runs again by itself.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -50,8 +50,9 @@ class ClusterStub:
     names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
     Register the missing names first. Has no effect on an open cluster, so retries are safe.
 
-    It also opens a cluster without data, which refuses repairs, too. Call it only on that cluster's
-    first day, and never from a program that runs again by itself: the data may have been lost.
+    It also opens a cluster without data, which refuses repairs and reads of names, too. The data may
+    have been lost. So call it only on that cluster's first day, after Status has shown no names at
+    any node, and never from a program that runs again by itself.
     """
     SetTime: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetTimeRequest, _cluster_pb2.SetTimeResponse]
     """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
@@ -83,8 +84,9 @@ class ClusterAsyncStub(ClusterStub):
     names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
     Register the missing names first. Has no effect on an open cluster, so retries are safe.
 
-    It also opens a cluster without data, which refuses repairs, too. Call it only on that cluster's
-    first day, and never from a program that runs again by itself: the data may have been lost.
+    It also opens a cluster without data, which refuses repairs and reads of names, too. The data may
+    have been lost. So call it only on that cluster's first day, after Status has shown no names at
+    any node, and never from a program that runs again by itself.
     """
     SetTime: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetTimeRequest, _cluster_pb2.SetTimeResponse]  # type: ignore[assignment]
     """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
@@ -143,8 +145,9 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         names: it answers reads, and refuses writes with CLUSTER_CLOSED unless they set `repair`.
         Register the missing names first. Has no effect on an open cluster, so retries are safe.
 
-        It also opens a cluster without data, which refuses repairs, too. Call it only on that cluster's
-        first day, and never from a program that runs again by itself: the data may have been lost.
+        It also opens a cluster without data, which refuses repairs and reads of names, too. The data may
+        have been lost. So call it only on that cluster's first day, after Status has shown no names at
+        any node, and never from a program that runs again by itself.
         """
 
     @_abc_1.abstractmethod

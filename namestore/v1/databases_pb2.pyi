@@ -51,7 +51,9 @@ class AdoptRequest(_message.Message):
     knows it had.
     """
     without_override: _builtins.bool
-    """Acts as if the caller lacked the right `override`."""
+    """Acts as if the caller lacked the right `override`. Agents set it. While a cluster that had no data
+    is closed, it refuses such a call with an agent's `identity`: a person sets the policies first.
+    """
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """1 to 1000, as the rows spell them. An invalid name is an answer, not an error."""
