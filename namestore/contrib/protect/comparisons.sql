@@ -10,14 +10,16 @@
 -- Changes when a gap or a subscription begins or ends, and with each further change of
 -- the triggers, the partitions or the files during a gap. Empty: there is neither.
 CREATE OR REPLACE FUNCTION namestore_protect.gap_state(number integer) RETURNS text
-LANGUAGE sql STABLE AS $$
-    SELECT concat(
-        -- `protect --home` compares by itself.
-        CASE WHEN (is_complete OR home IS NULL) AND is_subscribed(tab) THEN 'subscribed' END,
-        CASE WHEN is_rewritten(id) OR NOT is_complete AND problem(id) IS NOT NULL
-            THEN concat(seal(id, tab), storage(tab, numbers)) END)
-    FROM rules WHERE id = number
-$$;
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (
+        SELECT concat(
+            -- `protect --home` compares by itself.
+            CASE WHEN (is_complete OR home IS NULL) AND is_subscribed(tab) THEN 'subscribed' END,
+            CASE WHEN is_rewritten(id) OR NOT is_complete AND problem(id) IS NOT NULL
+                THEN concat(seal(id, tab), storage(tab, numbers)) END)
+        FROM rules WHERE id = number);
+END $$;
 
 -- Returns the namespaces to compare now. A namespace is due if one of these holds:
 --

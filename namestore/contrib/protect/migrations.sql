@@ -15,6 +15,10 @@
 -- Invariant: `follow` accepts only a state without a `problem`, so a gap stays until `protect` runs.
 -- Only the gap of `is_rewritten` also ends when an agent has found that rows and names agree.
 --
+-- Each sweep runs most of these functions for each rule, and planning their queries costs far more than
+-- running them. So they are in PL/pgSQL, which keeps its plans. With `force_generic_plan`, it does not
+-- plan the first five calls of each session anew.
+--
 -- A change of this file's behaviour needs a new VERSION in schema.py.
 
 -- A table and all that inherit from it. pg_partition_tree would wait for their locks.
@@ -28,47 +32,52 @@ $$;
 -- row in the catalogue, so it also changes if a trigger is disabled and enabled again between two
 -- sweeps.
 CREATE OR REPLACE FUNCTION namestore_protect.seal(rule integer, root oid) RETURNS text
-LANGUAGE sql STABLE AS $$
-    SELECT digest(string_agg(concat_ws(' ', tab, found.oid, found.xmin), ',' ORDER BY tab, found.oid))
-    FROM tree(root) AS tab LEFT JOIN pg_trigger found
-        ON tgrelid = tab AND starts_with(tgname, concat('namestore_', rule, '_'))
-$$;
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (
+        SELECT digest(string_agg(concat_ws(' ', tab, found.oid, found.xmin), ',' ORDER BY tab, found.oid))
+        FROM tree(root) AS tab LEFT JOIN pg_trigger found
+            ON tgrelid = tab AND starts_with(tgname, concat('namestore_', rule, '_')));
+END $$;
 
 -- The tables that could take the place of a table: those in `schemas` with one of these columns.
 CREATE OR REPLACE FUNCTION namestore_protect.other_tables(root oid, schemas text[], columns text[])
-RETURNS text[] LANGUAGE sql STABLE AS $$
-    SELECT ARRAY(
+RETURNS text[] LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
         SELECT concat_ws(' ', c.oid, nspname, relname)
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
         WHERE c.oid <> root AND relkind IN ('r', 'p') AND NOT relispartition AND nspname = ANY (schemas)
             AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = ANY (columns))
-        ORDER BY c.oid)
-$$;
+        ORDER BY c.oid);
+END $$;
 
 -- The columns that could take the place of a rule's: all those of the table that it does not use.
 CREATE OR REPLACE FUNCTION namestore_protect.other_columns(root oid, numbers smallint[])
-RETURNS text[] LANGUAGE sql STABLE AS $$
-    SELECT ARRAY(
+RETURNS text[] LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
         SELECT concat_ws(' ', attnum, attname) FROM pg_attribute
         WHERE attrelid = root AND attnum > 0 AND attnum <> ALL (numbers) AND NOT attisdropped
-        ORDER BY attnum)
-$$;
+        ORDER BY attnum);
+END $$;
 
 -- The versions of some columns' definitions, and the table's files. ALTER COLUMN … USING fires no
 -- trigger, and changes both. A longer varchar changes only the first, and VACUUM FULL the second.
 CREATE OR REPLACE FUNCTION namestore_protect.storage(root oid, numbers smallint[])
-RETURNS text[] LANGUAGE sql STABLE AS $$
-    SELECT ARRAY[
+RETURNS text[] LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY[
         (SELECT string_agg(xmin::text, ' ' ORDER BY attnum) FROM pg_attribute
          WHERE attrelid = root AND attnum = ANY (numbers)),
         (SELECT string_agg(relfilenode::text, ' ' ORDER BY oid) FROM pg_class
-         WHERE oid IN (SELECT tree(root)))]
-$$;
+         WHERE oid IN (SELECT tree(root)))];
+END $$;
 
 -- True if a rule's table or column is gone, or another one may have taken its place. The triggers
 -- may then guard a column that the application no longer uses.
 CREATE OR REPLACE FUNCTION namestore_protect.is_in_doubt(number integer) RETURNS boolean
-LANGUAGE plpgsql STABLE AS $$
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
     RETURN (
         -- A column is gone, or another column has its last name.
@@ -96,47 +105,52 @@ END $$;
 
 -- True if a migration has rewritten the values of a rule's columns, and so may have changed them.
 CREATE OR REPLACE FUNCTION namestore_protect.is_rewritten(number integer) RETURNS boolean
-LANGUAGE sql STABLE AS $$
-    SELECT stored[1] <> seen_storage[1] AND stored[2] <> seen_storage[2]
-    FROM rules, storage(tab, numbers) AS stored WHERE id = number
-$$;
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    RETURN (
+        SELECT stored[1] <> seen_storage[1] AND stored[2] <> seen_storage[2]
+        FROM rules, storage(tab, numbers) AS stored WHERE id = number);
+END $$;
 
 -- Returns a problem of a rule that only `protect` or `unprotect` can end, and what to do; or NULL.
 CREATE OR REPLACE FUNCTION namestore_protect.lasting_problem(number integer) RETURNS text
-LANGUAGE sql STABLE AS $$
-    SELECT CASE
-        WHEN NOT EXISTS (SELECT FROM pg_class WHERE oid = rules.tab)
-            THEN 'the table is gone; repeat namestore-cli protect if it was made anew, or run unprotect'
-        WHEN array_position(attnums, NULL) > 0 THEN format(
-            'the column %I is gone; repeat namestore-cli protect, or run unprotect',
-            all_columns[array_position(attnums, NULL)])
-        WHEN is_in_doubt(id) OR id IN (SELECT rule FROM doubts) THEN
-            'a table or column may have been swapped for another; repeat namestore-cli '
-            'protect for the column that the application uses'
-        WHEN seal <> seal(id, rules.tab) THEN concat(coalesce(
-            (SELECT CASE WHEN tgname IS NULL AND member <> rules.tab
-                THEN format('%s was attached, and may have unregistered rows', member::regclass)
-                ELSE format('the trigger %s on %s is %s', wanted, member::regclass,
-                            CASE WHEN tgname IS NULL THEN 'missing' ELSE 'disabled' END) END
-             FROM tree(rules.tab) AS member
-             CROSS JOIN unnest(ARRAY['insert', 'update', 'delete', 'truncate']) AS event
-             CROSS JOIN concat('namestore_', id, '_', event) AS wanted
-             LEFT JOIN pg_trigger ON tgrelid = member AND tgname = wanted::name
-             WHERE tgenabled IS DISTINCT FROM 'A' ORDER BY member <> rules.tab, member, wanted LIMIT 1),
-            'its triggers or partitions were changed'), '; repeat namestore-cli protect')
-        WHEN EXISTS (SELECT FROM pg_class WHERE oid IN (SELECT tree(rules.tab)) AND relpersistence <> 'p')
-            THEN 'a crash would empty the table; set it LOGGED, and repeat namestore-cli protect'
-        END
-    FROM rules JOIN places() ON rule = id WHERE id = number
-$$;
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    RETURN (
+        SELECT CASE
+            WHEN NOT EXISTS (SELECT FROM pg_class WHERE oid = rules.tab)
+                THEN 'the table is gone; repeat namestore-cli protect if it was made anew, or run unprotect'
+            WHEN array_position(attnums, NULL) > 0 THEN format(
+                'the column %I is gone; repeat namestore-cli protect, or run unprotect',
+                all_columns[array_position(attnums, NULL)])
+            WHEN is_in_doubt(id) OR id IN (SELECT rule FROM doubts) THEN
+                'a table or column may have been swapped for another; repeat namestore-cli '
+                'protect for the column that the application uses'
+            WHEN seal <> seal(id, rules.tab) THEN concat(coalesce(
+                (SELECT CASE WHEN tgname IS NULL AND member <> rules.tab
+                    THEN format('%s was attached, and may have unregistered rows', member::regclass)
+                    ELSE format('the trigger %s on %s is %s', wanted, member::regclass,
+                                CASE WHEN tgname IS NULL THEN 'missing' ELSE 'disabled' END) END
+                 FROM tree(rules.tab) AS member
+                 CROSS JOIN unnest(ARRAY['insert', 'update', 'delete', 'truncate']) AS event
+                 CROSS JOIN concat('namestore_', id, '_', event) AS wanted
+                 LEFT JOIN pg_trigger ON tgrelid = member AND tgname = wanted::name
+                 WHERE tgenabled IS DISTINCT FROM 'A' ORDER BY member <> rules.tab, member, wanted LIMIT 1),
+                'its triggers or partitions were changed'), '; repeat namestore-cli protect')
+            WHEN EXISTS (SELECT FROM pg_class WHERE oid IN (SELECT tree(rules.tab)) AND relpersistence <> 'p')
+                THEN 'a crash would empty the table; set it LOGGED, and repeat namestore-cli protect'
+            END
+        FROM rules JOIN places() ON rule = id WHERE id = number);
+END $$;
 
 -- Why writes may have got past the triggers of a rule, and what to do. NULL: none has.
 CREATE OR REPLACE FUNCTION namestore_protect.problem(number integer) RETURNS text
-LANGUAGE sql STABLE AS $$
-    SELECT coalesce(lasting_problem(number), CASE WHEN is_rewritten(number) THEN
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN coalesce(lasting_problem(number), CASE WHEN is_rewritten(number) THEN
         'a migration has rewritten its values; if this stays after an agent has compared them, '
-        'repeat namestore-cli protect' END)
-$$;
+        'repeat namestore-cli protect' END);
+END $$;
 
 -- Brings the rules up to date with the catalogue. `protect` and each sweep call it.
 --
