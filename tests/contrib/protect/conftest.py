@@ -54,6 +54,21 @@ def us(
     yield from _running(postgres, endpoint, tmp_path_factory.mktemp("us"))
 
 
+@pytest.fixture(autouse=True)
+def _forget_earlier_rules(request: pytest.FixtureRequest) -> None:
+    """Deletes the rules of earlier tests, which each sweep and each `protect` would examine.
+
+    The last rule stays, so that new triggers do not get the numbers of old ones.
+    """
+    for name in {"eu", "us"} & set(request.fixturenames):
+        root = request.getfixturevalue(name).root
+        if root.execute("SELECT to_regclass('namestore_data.rules')").fetchone()[0]:
+            root.execute(
+                "DELETE FROM namestore_data.rules "
+                "WHERE id < (SELECT max(id) FROM namestore_data.rules)"
+            )
+
+
 @pytest.fixture
 def new_site(postgres: Postgres, endpoint: str, tmp_path: Path) -> Iterator[Callable[..., Site]]:
     """Creates databases for one test, with the options of `Site`. Their agents do not run yet."""
