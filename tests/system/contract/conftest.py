@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore import NameStore, embedded
+from namestore import NameStore
 from namestore.server import process
 from namestore.server.http.app import application
 from tests.support.described import calls_match_the_document, recording  # noqa: F401
@@ -38,17 +38,9 @@ def node(tmp_path: Path, engine: str) -> Iterator[ServedNode]:
 
 
 @pytest.fixture
-def store(
-    request: pytest.FixtureRequest, tmp_path: Path, engine: str | None
-) -> Iterator[NameStore]:
-    """A node's client, and a registry within this process."""
-    if engine is not None:
-        node: ServedNode = request.getfixturevalue("node")
-        with NameStore(node.endpoint, timeout=60) as made:
-            yield made
-    else:
-        with embedded.open(tmp_path, timeout=60) as made:
-            yield made
+def store(node: ServedNode) -> Iterator[NameStore]:
+    with NameStore(node.endpoint, timeout=60) as made:
+        yield made
 
 
 @pytest.fixture
