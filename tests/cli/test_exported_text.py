@@ -73,6 +73,29 @@ def test_an_export_survives_being_saved_by_a_spreadsheet(run: Run, store: Observ
         assert (result.exit_code, other.owners) == (0, owners)
 
 
+@pytest.mark.parametrize("delimiter", ",;\t")
+def test_owners_that_look_rounded_survive_an_export_and_a_spreadsheet(
+    run: Run, store: ObservedStore, delimiter: str
+) -> None:
+    texts = ("17.0", "1,5E+10", " 17.0 ", "17.0\n", "'17.0", "-1.0", "a;17.0", "NULL", "a\\\\b")
+    for number, owner in enumerate(texts):
+        store.holds(f"note:{number}", owner)
+        store.holds(f"note:{number};=1", owner)
+    text, saved = run("export", "--format", "csv").stdout_bytes.decode(), io.StringIO()
+    assert "note:0,'17.0,number\n" in text
+    csv.writer(saved, delimiter=delimiter).writerows(csv.reader(io.StringIO(text, newline="")))
+    with observed_store() as other:
+        result = run_cli(other, "import", "-", stdin=saved.getvalue())
+        assert (result.exit_code, other.owners) == (0, store.owners), result.output
+
+
+def test_an_older_export_keeps_the_apostrophe_before_a_number(
+    run: Run, store: ObservedStore
+) -> None:
+    text = "name,owner,formulas_escaped\nnote:a;'=1,'17.0,yes\n"
+    assert (run("import", "-", stdin=text).exit_code, store.owners) == (0, {"note:a;=1": "'17.0"})
+
+
 @pytest.mark.parametrize("heading", ("name,owner", '"name","owner"'))
 def test_other_tables_keep_their_apostrophes(run: Run, store: ObservedStore, heading: str) -> None:
     assert run("import", "-", stdin=f"{heading}\nnote:a,'-7\n").exit_code == 0
