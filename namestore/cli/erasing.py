@@ -17,7 +17,9 @@ from namestore.cli.options import (
     request_id_option,
     row_is_gone_option,
 )
-from namestore.cli.output import DONE, REFUSED, record_line, shown
+from namestore.cli.output import DONE, OUTCOME_UNKNOWN, REFUSED, record_line, shown
+from namestore.client.json_lines import fields_of
+from namestore.client.values.names import EraseResult
 from namestore.errors import PermissionDenied
 
 if TYPE_CHECKING:
@@ -59,7 +61,8 @@ def erase_command(
 
     Delete the account and its posts in your application first. This cannot be undone. Hold-backs,
     logs and backups can keep names for some time. If the command is interrupted, run it again. The
-    exit code is 1 if you decline.
+    exit code is 1 if you decline, or if the erasure is not complete. It is 4 if the node is too old
+    to tell.
     """
     owner = session.owner
     if not owner:
@@ -79,17 +82,55 @@ def erase_command(
             request_id=request_id,
             timeout=session.timeout,
         )
-    value = {
-        "erased": True,
-        "namespace": namespace or None,
-        "released": int(result),
-        "still_held": result.still_held,
-        "still_held_examples": result.still_held_examples,
-    }
-    line = f"erased  names released: {result:,}"
+    fields = fields_of(result)
+    value = {"erased": fields.pop("complete"), "namespace": namespace or None, **fields}
+    session.result(_result_line(result), value)
+    _explain(result, namespace)
+    if result.past_kept and request_id is not None:
+        tell("a used --request-id erases no post that was deleted since; for those, use a new one")
+    if purge:
+        tell("one node has purged its files; for the others, see has_erased_data in --json status")
+    if result.complete is None:
+        return OUTCOME_UNKNOWN
+    return DONE if result else REFUSED
+
+
+def _result_line(result: EraseResult) -> str:
+    if result.found_nothing:
+        return "nothing found"
+    word = {True: "erased", False: "not complete", None: "perhaps not complete"}[result.complete]
+    parts = [word, f"names released: {result.released:,}"]
+    if result.erased_holdings:
+        parts.append(f"past holdings removed: {result.erased_holdings:,}")
+    if result.erased_namespaces:
+        parts.append(f"namespaces: {', '.join(map(shown, result.erased_namespaces))}")
+    if result.past_kept:
+        parts.append(f"deleted posts whose past stays: {result.past_kept:,}")
     if result.still_held:
-        line += f"  still held in its scopes: {result.still_held:,}"
-    session.result(line, value)
+        parts.append(f"still held in its scopes: {result.still_held:,}")
+    return "  ".join(parts)
+
+
+def _explain(result: EraseResult, namespace: str) -> None:
+    """Says what stays, why, and what to do about it."""
+    if result.complete is None:
+        tell(
+            "this node is too old to say whether it found anything, and whether the past of "
+            "deleted posts stays. Upgrade the nodes, and erase again"
+        )
+    elif result.found_nothing is None:
+        tell("an earlier attempt has completed this erasure, and may have found nothing")
+    elif result.found_nothing:
+        where = f" in the namespace {shown(namespace)}" if namespace else ""
+        tell(f"the registry has nothing of this owner{where}. It is mistyped, or was erased before")
+    if result.past_kept:
+        for name in result.past_kept_examples:
+            tell(f"past stays: {shown(name)}")
+        tell(
+            "the erasure is not complete. It cannot remove a deleted post that had no owner, or "
+            "that was changed in one batch with a name that keeps its past. The history and the "
+            "feed keep such a post for at most days_max of [history]. All else is erased"
+        )
     if result.still_held:
         for name in result.still_held_examples:
             tell(f"still held: {shown(name)}")
@@ -97,9 +138,8 @@ def erase_command(
             "names that are still held keep their past. Delete their rows, or reconcile if those "
             "are gone, and erase again"
         )
-    if purge:
-        tell("one node has purged its files; for the others, see has_erased_data in --json status")
-    return DONE
+    for scope in result.unsearched_scopes or ():
+        tell(f"not searched: {shown(scope)}; if it is this person's, erase again with --scope")
 
 
 def _confirm_erasure(store: NameStore, owner: str, namespace: str, scopes: Sequence[str]) -> bool:
