@@ -63,6 +63,7 @@ class Layout:
         is_exact: Spaces around a name are part of it.
         is_export: The file has the JSON lines of `export`.
         is_exported_table: The file has the heading of `export --format csv`, of any version.
+        is_unchanged_export: The user says that no other program has saved that table since.
         may_be_cut_off: The last row has no newline, and no other sign that it is complete.
     """
 
@@ -83,6 +84,7 @@ class Layout:
     is_exact: bool = False
     is_export: bool = False
     is_exported_table: bool = False
+    is_unchanged_export: bool = False
     may_be_cut_off: bool = False
 
     def require_whole(self) -> None:

@@ -89,6 +89,19 @@ def test_owners_that_look_rounded_survive_an_export_and_a_spreadsheet(
         assert (result.exit_code, other.owners) == (0, store.owners), result.output
 
 
+@pytest.mark.parametrize(
+    "text", ("name,owner\nnote:a,17.0\n", "name,owner,formulas_escaped\nnote:a,17.0,\n")
+)
+def test_an_older_export_with_such_an_owner_opens_if_the_user_calls_it_unchanged(
+    run: Run, store: ObservedStore, text: str
+) -> None:
+    refused = run("import", "-", stdin=text)
+    assert (refused.exit_code, "--format export" in refused.stderr, store.owners) == (2, True, {})
+    assert run("import", "-", "--format", "export", stdin="id,name\n1,note:b\n").exit_code == 2
+    assert run("import", "-", "--format", "export", stdin=text).exit_code == 0
+    assert store.owners == {"note:a": "17.0"}
+
+
 def test_an_older_export_keeps_the_apostrophe_before_a_number(
     run: Run, store: ObservedStore
 ) -> None:
