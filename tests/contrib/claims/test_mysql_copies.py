@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
@@ -26,6 +27,7 @@ from tests.contrib.claims.pages import Base, Page, Site
 from tests.contrib.claims.test_django import command
 from tests.contrib.claims.test_labels import rename
 from tests.support.eventually import eventually
+from tests.support.labels import identity_of
 from tests.support.mysql import MySQL
 from tests.support.programs import run_program
 
@@ -249,19 +251,24 @@ def test_a_rebuilt_table_of_claims_and_a_failover_change_nothing(servers: Server
 def test_a_failover_just_after_all_tables_were_rebuilt_stops_no_sign_up_and_needs_no_operator(
     servers: Servers, sweeps_first: bool
 ) -> None:
-    servers.running_site()
+    """MariaDB in a new pod shows the same two signs."""
+    servers.running_site().begin(Page(name="gone")).commit()
     servers.rebuild(TABLE, STATE, SOURCES, "pages")
     servers.stop_replication()
     promoted = servers.site(servers.replica)
     promoted.begin(Page(name="about")).commit()
-    with pytest.raises(WrongDatabase):
-        rename(promoted, "home", "start")
+    rename(promoted, "home", "start")
+    rename(promoted, "gone", None)
+    promoted.begin(Page(name="undone")).rollback()
+    with pytest.raises(WrongDatabase, match="in a new pod, do nothing"):
+        promoted.database.sweep()
+    assert promoted.held() == ["page:about?", "page:gone?", "page:home?", "page:start?"]
     five_minutes_later = servers.site(servers.replica, clock_s=301)
     if sweeps_first:
         five_minutes_later.database.sweep()
-    rename(five_minutes_later, "home", "start")
+    rename(five_minutes_later, "start", "index")
     five_minutes_later.database.sweep()
-    assert promoted.held() == ["page:about", "page:start"]
+    assert promoted.held() == ["page:about", "page:index"]
 
 
 # -- dumps ----------------------------------------------------------------------------------------
@@ -295,9 +302,31 @@ def test_a_fresh_dump_frees_no_name_in_django(servers: Servers, namestore: Memor
     django_site.connect("default", servers.url(servers.staging))
     User.objects.create(username="tester")  # it may yet prove to be the original
     assert "exit 2" in command("namestore_sweep", "--database", "default")
+    User.objects.get(username="alice").delete()
+    assert "exit 2" in command("namestore_sweep", "--database", "default")
+    assert namestore.lookup("user:alice")
+
+
+def test_writes_to_a_fresh_dump_leave_the_original_working(
+    servers: Servers, namestore: MemoryStore, caplog: pytest.LogCaptureFixture
+) -> None:
+    site = servers.running_site()
+    site.begin(Page(name="about")).commit()
+    owner = namestore.lookup("page:about").owner
+    servers.load_dump(servers.staging)
+    copy = servers.site(servers.staging)
+    rename(copy, "about", None)
+    copy.begin(Page(name="about")).commit()
+    rename(copy, "home", "test")
+    copy.begin(Page(name="home")).rollback()  # which settles the committed claims in its way
     with pytest.raises(WrongDatabase):
-        User.objects.get(username="alice").delete()
-    assert not namestore.lookup("user:alice").pending
+        copy.database.reconcile(Base.metadata, fix=True, release=True)
+    rename(site, "home", "start")
+    assert site.database.sweep() == Swept(committed=0, rolled_back=0, open=3)
+    logged = set(re.findall(r"claims settle LABEL (\S+) --rolled-back", caplog.text))
+    namestore.claims.settle("eu", rolled_back=logged, identity=identity_of(namestore))
+    assert site.held() == ["page:about", "page:start"]
+    assert namestore.lookup("page:about").owner == owner
 
 
 @pytest.mark.parametrize("sweeps_first", (False, True))
@@ -321,6 +350,34 @@ def test_an_operator_admits_a_dump_once(
         rename(site, "home", None)
     servers.load_dump(servers.staging)
     copy.begin(Page(name="about")).commit()
+
+
+@pytest.mark.parametrize("first_call", ("sign-up", "sweep", "reconcile"))
+def test_an_operator_admits_a_dump_that_counts_as_the_original_by_then(
+    servers: Servers, namestore: MemoryStore, first_call: str
+) -> None:
+    site = servers.running_site()
+    servers.load_dump(servers.staging)
+    with pytest.raises(WrongDatabase):
+        servers.site(servers.staging).database.sweep()
+    successor = servers.site(servers.staging, clock_s=301)
+    successor.database.sweep()
+    (refused,) = namestore.databases.get("eu").refused
+    namestore.databases.replace("eu", refused.identity)
+    if first_call == "sweep":
+        successor.database.sweep()
+    elif first_call == "reconcile":
+        others = [name for (name,) in servers.staging.execute("SHOW DATABASES")]
+        others.remove(servers.name)
+        successor.database.reconcile(Base.metadata, fix=True, skip_schemas=others)
+    successor.begin(Page(name="about")).commit()
+    stored = f"SELECT value FROM {servers.name}.{STATE} WHERE id = 'identity'"
+    assert servers.staging.execute(stored) == [(refused.identity,)]
+    rename(successor, "home", "start")
+    successor.database.sweep()
+    with pytest.raises(WrongDatabase):
+        rename(site, "home", None)
+    assert site.held() == ["page:about", "page:start"]
 
 
 def test_a_dump_works_at_once_with_its_own_registry(servers: Servers, stack: ExitStack) -> None:
