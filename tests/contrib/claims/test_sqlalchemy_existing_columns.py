@@ -1,4 +1,4 @@
-"""`use_existing_column` must not make SQLAlchemy drop a `unique_name`."""
+"""A column that a table has already must not make SQLAlchemy drop a `unique_name`."""
 
 from collections.abc import Callable, Iterator
 from typing import Annotated, Any, ClassVar
@@ -6,6 +6,7 @@ from uuid import uuid4
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.ext.declarative import AbstractConcreteBase
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, declared_attr, mapped_column
 
 from namestore.contrib.sqlalchemy import attach, unique_name, unique_slug
@@ -16,20 +17,25 @@ Declare = Callable[[], Any]
 
 
 @pytest.fixture
-def account() -> Iterator[Any]:
-    """The parent class of single-table inheritance."""
-
+def base() -> Iterator[Any]:
     class Base(DeclarativeBase):
         pass
 
-    class Account(Base):
+    yield Base
+    Base.registry.dispose()
+
+
+@pytest.fixture
+def account(base: Any) -> Any:
+    """The parent class of single-table inheritance."""
+
+    class Account(base):
         __tablename__ = "shared_accounts"
         id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
         kind = mapped_column(sa.String(10))
         __mapper_args__: ClassVar[Any] = {"polymorphic_on": "kind", "polymorphic_identity": "any"}
 
-    yield Account
-    Base.registry.dispose()
+    return Account
 
 
 def plain() -> Any:
@@ -143,3 +149,89 @@ def test_a_condition_on_the_discriminator_leaves_a_sibling_without_names(
 
     robot, person = in_class(account, "Robot", of_people), in_class(account, "Person", of_people)
     assert claimed(account, namestore, robot(handle="r2"), person(handle="ann")) == ["user:ann"]
+
+
+# -- a table that exists before its class ---------------------------------------------------------
+
+
+def people(base: Any, handle: Any) -> sa.Table:
+    """Defines a table, as reflection would."""
+    handle.column.name = handle.column.key = "handle"
+    key = sa.Column("id", sa.Uuid, primary_key=True, default=uuid4)
+    return sa.Table("kept_people", base.metadata, key, handle.column)
+
+
+def keeping(base: Any, option: str = "keep_existing") -> Any:
+    """Returns an abstract class whose subclass gets the table of `people`."""
+    table = {"__tablename__": "kept_people", "__table_args__": {option: True}}
+    return type("Keeping", (base,), {"__abstract__": True, **table})
+
+
+def beside_mixin(base: Any, table: sa.Table, **attributes: Any) -> Any:
+    mixin = type("Mixin", (), {"handle": named()})
+    return type("Person", (mixin, base), {"__table__": table, **attributes})
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("existing", (plain, lambda: named("robot")), ids=("plain", "namespace"))
+def test_keep_existing_cannot_drop_a_declaration(base: Any, way: Any, existing: Declare) -> None:
+    people(base, existing())
+    with pytest.raises(ConfigError, match=r"Person\.handle: .*keep_existing"):
+        way(keeping(base), "Person", named)
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize(
+    ("existing", "option"), ((named, "keep_existing"), (plain, "extend_existing"))
+)
+def test_both_remedies_for_keep_existing_claim(
+    base: Any, namestore: MemoryStore, way: Any, existing: Declare, option: str
+) -> None:
+    people(base, existing())
+    person = way(keeping(base, option), "Person", named)
+    assert claimed(base, namestore, person(handle="ann")) == ["user:ann"]
+
+
+@pytest.mark.parametrize("existing", (plain, lambda: named("robot")), ids=("plain", "namespace"))
+def test_a_given_table_cannot_drop_the_declaration_of_a_mixin(base: Any, existing: Declare) -> None:
+    with pytest.raises(ConfigError, match=r"Person\.handle: .*__table__ beside a mixin"):
+        beside_mixin(base, people(base, existing()))
+
+
+def test_a_given_table_can_repeat_the_declaration_of_a_mixin(
+    base: Any, namestore: MemoryStore
+) -> None:
+    person = beside_mixin(base, people(base, named()))
+    assert claimed(base, namestore, person(handle="ann")) == ["user:ann"]
+
+
+def test_a_class_can_override_the_declaration_of_a_mixin(base: Any) -> None:
+    table = people(base, plain())
+    archived = beside_mixin(base, table, handle=table.c.handle)
+    assert sa.inspect(archived).columns["handle"] is table.c.handle
+
+
+def test_attributes_that_differ_from_their_columns_claim(base: Any, namestore: MemoryStore) -> None:
+    class Account(AbstractConcreteBase, base):
+        strict_attrs = True
+        handle = unique_name("user", sa.String(30))
+
+    class Person(Account):
+        __tablename__ = "concrete_people"
+        __mapper_args__: ClassVar[Any] = {"polymorphic_identity": "person", "concrete": True}
+        id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
+
+    class Team(base):
+        __tablename__ = "prefixed_teams"
+        __mapper_args__: ClassVar[Any] = {"column_prefix": "_"}
+        id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
+        name = unique_name("user", sa.String(30))
+        page = unique_name("page", "page_name", sa.String(30))
+
+    class Club(Team):
+        __tablename__ = "prefixed_clubs"
+        club_id = mapped_column(sa.ForeignKey("prefixed_teams.id"), primary_key=True)
+
+    base.registry.configure()
+    rows = Person(handle="ann"), Club(_name="chess", page="home")
+    assert claimed(base, namestore, *rows) == ["page:home", "user:ann", "user:chess"]
