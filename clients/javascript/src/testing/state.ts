@@ -87,11 +87,13 @@ export class State {
     this.#holdings.delete(name);
   }
 
-  /** Takes a name from one owner. It passes to the next row that shares it. */
-  giveUp(record: NameRecord, owner: string): void {
+  /** Takes a name from an owner's row in one database, or in all. It passes to the next row. */
+  giveUp(record: NameRecord, owner: string, database = ""): void {
+    const isGone = (row: HolderRow) =>
+      row.owner === owner && (!database || ["", database].includes(row.database));
     this.#leaveTo(
       record,
-      [record, ...record.sharedWith].filter((row) => row.owner !== owner),
+      listedRows(record).filter((row) => !isGone(row)),
     );
   }
 
@@ -173,14 +175,21 @@ export class State {
     }
   }
 
-  #leaveTo(record: NameRecord, [first, ...sharedWith]: Sharer[]): void {
+  #leaveTo(record: NameRecord, rows: Sharer[]): void {
+    const [first] = rows;
     if (!first) {
       this.#former.set(record.name, record);
       this.remove(record.name);
-    } else if (first.owner === record.owner) {
-      this.put({ ...record, displayName: first.displayName, sharedWith });
+      return;
+    }
+    const { owner, displayName } = first;
+    const sharedWith = rows.filter((row) => row.owner !== owner);
+    const next = held({ ...record, sharedWith }, owner, displayName, rows);
+    if (owner === record.owner) {
+      this.put(next);
     } else {
-      this.add(record, { ...first, adopted: true, sharedWith });
+      const { database, movingFrom } = next;
+      this.add(record, { owner, displayName, database, movingFrom, adopted: true, sharedWith });
     }
   }
 
@@ -203,6 +212,13 @@ export class State {
   #holding(name: string): Holding {
     return this.#holdings.get(name) as Holding;
   }
+}
+
+/** Returns the rows that a record lists. Its holder can have one in each of two databases. */
+export function listedRows(record: NameRecord): Sharer[] {
+  const { owner, displayName, database, movingFrom, sharedWith } = record;
+  const databases = movingFrom ? [movingFrom, database] : [database];
+  return [...databases.map((each) => ({ owner, displayName, database: each })), ...sharedWith];
 }
 
 /** Returns the rows that may have a name, however its open claims end. Oldest first. */
