@@ -48,6 +48,36 @@ def test_a_list_takes_names_away_only_up_to_its_limit(
     assert owners(namestore) == set(given)
 
 
+@pytest.mark.parametrize("label", ("us", ""))
+@pytest.mark.parametrize("is_handed_over", (False, True))
+def test_the_limit_also_holds_for_each_database(
+    namestore: NameStore, label: str, is_handed_over: bool
+) -> None:
+    """The rows of eu alone would allow 12 names. The label "" has the imported names."""
+    in_eu = [(f"eu{number}", f"eu.{number}") for number in range(120)]
+    others = [(f"other{number}", f"other.{number}") for number in range(11)]
+    for database, rows in (("eu", in_eu), (label, others)):
+        full_names = [(f"user:{name}", owner) for name, owner in rows]
+        namestore.databases.adopt(full_names, database=database)
+    given = in_eu + [(name, f"heir-of-{owner}") for name, owner in others if is_handed_over]
+    with pytest.raises(InvalidRequest, match=r"its --database.* release_max=11 "):
+        reconcile(namestore, "user", given.copy, fix=True, release=True)
+    assert owners(namestore) == {*in_eu, *others}
+
+    reconcile(namestore, "user", given.copy, fix=True, release=True, release_max=11)
+    assert owners(namestore) == set(given)
+
+
+def test_each_database_can_lose_a_tenth_of_its_names(namestore: NameStore) -> None:
+    kept = []
+    for label in ("eu", "us"):
+        rows = [(f"{label}{number}", f"{label}.{number}") for number in range(121)]
+        namestore.databases.adopt([(f"user:{name}", owner) for name, owner in rows], database=label)
+        kept += rows[11:]
+    reconcile(namestore, "user", kept.copy, fix=True, release=True)
+    assert owners(namestore) == set(kept)
+
+
 def test_the_command_says_how_to_allow_more(
     run: Run, store: ObservedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
