@@ -19,6 +19,7 @@
 import { ConfigError, InconsistentStore, WrongCollection } from "./errors.js";
 import { type NameField, valueAt } from "./fields.js";
 import { hex, keyIn, keyOf, ownerOf } from "./keys.js";
+import { Kinds, topOf } from "./kinds.js";
 import type { CollectionLabel } from "./label.js";
 import { randomDigits } from "./random.js";
 import { type Document, type Key, type Origin, STAMP, type Store } from "./store.js";
@@ -45,9 +46,11 @@ interface Identified extends Origin {
 
 export class Collection {
   #known: Identified | undefined;
+  #boundIdentity = "";
 
   /** The dotted paths of the names, scopes and titles. */
   readonly paths: readonly string[];
+  readonly kinds: Kinds;
 
   constructor(
     readonly store: Store,
@@ -55,6 +58,7 @@ export class Collection {
     readonly label: CollectionLabel,
   ) {
     this.paths = [...new Set(fields.flatMap((field) => field.paths))];
+    this.kinds = new Kinds(store, label.database, fields);
   }
 
   /** Asks the store which collection it is. Throws if that is missing, or cannot be used. */
@@ -72,9 +76,13 @@ export class Collection {
     return this.#known ?? this.identify();
   }
 
-  /** Binds the label to this identity, before a change. It asks the registry only once. */
+  /** Binds the label and stores the fields, before a change, but once for each identity. */
   async bind(): Promise<void> {
-    await this.label.announce((await this.known()).identity);
+    const { identity } = await this.known();
+    if (identity === this.#boundIdentity) return;
+    await this.label.announce(identity);
+    await this.kinds.storeFields();
+    this.#boundIdentity = identity;
   }
 
   /** Returns the id for a claim or a fence. */
@@ -183,7 +191,7 @@ export class Collection {
    * That shows whether "local" is a list, in which no name can be.
    */
   async #topFields(): Promise<string[]> {
-    const tops = this.paths.map((path) => path.replace(/\..*/, ""));
+    const tops = this.paths.map(topOf);
     return [...new Set([...(await this.known()).key, ...tops, STAMP])];
   }
 }

@@ -235,6 +235,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
   async protect(): Promise<void> {
     const { key } = await this.#collection.identify();
     await this.#checkStore();
+    await this.#collection.kinds.storeFields();
     const guarded = this.fields.map(({ path, scope }) => ({
       path,
       scope: scope && !key.includes(scope) ? scope : undefined, // a key never changes anyway
@@ -246,10 +247,16 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     }
   }
 
-  /** Removes all that `protect` has added to the collection's validator. Repeating it is safe. */
+  /**
+   * Removes all that `protect` has added to the collection's validator. Repeating it is safe.
+   *
+   * It also forgets which fields have names under this label. If the collection has several kinds
+   * of documents, call `protect` for each kind before you reconcile.
+   */
   async unprotect(): Promise<void> {
     await this.#collection.identify();
     await this.#collection.store.protect(null);
+    await this.#collection.kinds.forgetFields();
   }
 
   /**
@@ -273,7 +280,11 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    * Without `fix`, it predicts what `fix` would do, and keeps the missing names in memory for that.
    *
    * It needs the right `list`, and `override` for names that are shared or against the policy.
-   * Repeating it is safe.
+   * If another collection has the same key with the same name, it needs `change`, and `claim` for
+   * that collection's label, too. Repeating it is safe.
+   *
+   * If another field has names under the same label and namespace, documents with a value there
+   * keep their names. The run then logs a warning, and does not let a closed registry open.
    *
    * @throws {DocumentsSkipped} It could not handle some documents. `result` has the reports.
    */

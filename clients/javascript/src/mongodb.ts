@@ -27,12 +27,20 @@ import {
   TIMEOUT_MS,
   WRITE,
 } from "./locks.js";
-import { type Key, type Lock, STAMP, type Store } from "./store.js";
+import { type Key, type Lock, STAMP, type Store, type StoredField } from "./store.js";
 import { checkKeys } from "./transport.js";
-import { checkIndex, type Described, renewCopies, secretForWrites, setRules } from "./validator.js";
+import {
+  checkIndex,
+  type Described,
+  protectedFields,
+  renewCopies,
+  secretForWrites,
+  setRules,
+} from "./validator.js";
 
 export { COPY, STAMP };
 
+const STATE = "namestore_state";
 const DUPLICATE_KEY = 11000;
 // With `promoteBuffers`, a UUID would arrive as bytes, which are another key.
 const PRIMARY = { readPreference: "primary", promoteBuffers: false } as const;
@@ -82,8 +90,9 @@ export function mongodb<Schema extends Document>(
     throw new ConfigError(message, { field: "key" });
   }
   const withStamp = (key: Key, stamp: string | null) => ({ ...key, [STAMP]: stamp });
-  const positions = () =>
-    collection.db.collection<{ _id: string; value: string | null }>("namestore_state");
+  const positions = () => collection.db.collection<{ _id: string; value: string | null }>(STATE);
+  const fieldLists = () => collection.db.collection<{ _id: string; value: StoredField[] }>(STATE);
+  const ownFields = { _id: `fields.${collection.collectionName}` };
   let isForTests = false;
   let lastOrigin = "";
   let storedLocks = locksIn(() => collection.db);
@@ -245,6 +254,22 @@ export function mongodb<Schema extends Document>(
           if (Object(error).code !== DUPLICATE_KEY) throw error; // another sweep was faster
         }
       },
+    },
+
+    fields: {
+      stored: async () => (await fieldLists().findOne(ownFields, PRIMARY))?.value ?? [],
+
+      async add(fields) {
+        const change = { $addToSet: { value: { $each: [...fields] } } };
+        await fieldLists().updateOne(ownFields, change, { ...WRITE, upsert: true });
+      },
+
+      async forget(label) {
+        await fieldLists().updateOne(ownFields, { $pull: { value: { label } } }, WRITE);
+      },
+
+      protectedPaths: async () =>
+        protectedFields(await describe(collection)).map(({ path }) => path),
     },
 
     decode: (type, text) => new (knownBson()[type === "oid" ? "ObjectId" : "UUID"])(text),

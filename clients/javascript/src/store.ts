@@ -27,6 +27,13 @@ export interface Guarded {
   scope: string | undefined;
 }
 
+/** A field that has names, with the label and the namespace under which it registers them. */
+export interface StoredField {
+  label: string;
+  namespace: string;
+  path: string;
+}
+
 /** An open transaction that has locked the ids of a sign-up's claims. */
 export interface Lock {
   /** What the store's driver needs to write in the transaction. */
@@ -97,6 +104,16 @@ export interface Store {
     get(key: string): Promise<string | null>;
     /** Does nothing if the stored text differs from `before`. */
     move(key: string, before: string | null, position: string): Promise<void>;
+  };
+  /** Which fields of the collection have names; see kinds.ts. */
+  fields: {
+    /** Returns the fields that processes have added, under any label. */
+    stored(): Promise<StoredField[]>;
+    /** Any number of processes can call it at once. */
+    add(fields: readonly StoredField[]): Promise<void>;
+    forget(label: string): Promise<void>;
+    /** Returns the fields whose names the validator protects. */
+    protectedPaths(): Promise<string[]>;
   };
   /** Returns the value of a key from its text in an owner. */
   decode(type: "oid" | "uuid", text: string): unknown;

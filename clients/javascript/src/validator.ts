@@ -151,7 +151,7 @@ function notesOf(rule: Document): Document {
 }
 
 /** Reads the argument `fields` of `rulesFor` back from the installed rules. */
-function protectedFields(described: Described): Guarded[] {
+export function protectedFields(described: Described): Guarded[] {
   return rulesIn(described).flatMap(({ $comment, $expr }) => {
     const path = $comment.slice(COMMENT_START.length);
     if (path === STAMP) return [];

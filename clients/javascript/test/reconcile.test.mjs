@@ -1,41 +1,52 @@
-// Names that reconciling must keep, although it finds no document with them in its field.
+// Reconciling beside another kind of documents, and beside other collections with the same names.
 // tests/contrib/javascript/test_reconcile.py runs this file.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
 import { MongoClient } from "mongodb";
 import { Client, UniqueNames } from "namestore";
 import { mongodb } from "namestore/mongodb";
-import { unique } from "./support.mjs";
+import { thrown, unique } from "./support.mjs";
 
 const client = new Client(process.env.NAMESTORE_URL, { timeoutMs: 60_000, waitForSettle: true });
 const mongo = new MongoClient(process.env.MONGODB_URL);
 after(() => mongo.close());
-console.warn = () => {};
+const warnings = [];
+console.warn = (text) => warnings.push(text);
 
 /** Returns a new collection, whose kinds of documents share one label and one namespace. */
-async function site(scope) {
-  const [database, namespace] = [unique("db"), unique("u")];
-  const collection = await mongo.db(unique("test_")).createCollection("accounts");
+async function site({ scope, namespace = unique("u"), registry = client } = {}) {
+  const database = unique("db");
+  const collection = await mongo.db(unique("test_")).createCollection("users");
   const field = scope ? { namespace, scope } : namespace;
-  const kind = (path) =>
-    new UniqueNames({ client, store: mongodb(collection), database, fields: { [path]: field } });
+  function kind(path, label = database) {
+    const [store, fields] = [mongodb(collection), { [path]: field }];
+    return new UniqueNames({ client: registry, store, database: label, fields });
+  }
+  /** Returns whether the label has a comparison, on which a restored registry would open. */
+  async function isCompared() {
+    const identity = await kind("username").identity();
+    const { namespaces } = await registry.databases.report(database, identity, { dryRun: true });
+    return namespaces.some((each) => each.comparison);
+  }
   async function held() {
     const owners = {};
-    for await (const record of client.list(`${namespace}:`)) {
+    for await (const record of registry.list(`${namespace}:`)) {
       owners[record.name.split(/[:/]/).at(-1)] = [record, ...record.sharedWith].map((r) => r.owner);
     }
     return owners;
   }
-  return { collection, database, namespace, kind, held };
+  return { collection, database, namespace, kind, held, isCompared };
 }
 
 for (const [path, team, scope] of [
   ["slug", { slug: "acme" }],
+  ["slug", { slug: "acme", username: "alice" }],
   ["team.slug", { team: { slug: "acme" } }, "site"],
 ]) {
-  test(`reconciling the users keeps the name in a team's ${path}`, async () => {
-    const { collection, kind, held } = await site(scope);
+  test(`reconciling the users keeps the name of the team ${JSON.stringify(team)}`, async () => {
+    const { collection, kind, held, isCompared } = await site({ scope });
     const users = kind("username");
     await kind(path).create({ _id: "team", site: "x", ...team });
     for (const name of ["alice", "deleted", "renamed", "emptied"]) {
@@ -43,30 +54,124 @@ for (const [path, team, scope] of [
     }
     await collection.deleteOne({ _id: "deleted" });
     await collection.updateOne({ _id: "renamed" }, { $set: { username: "new", was: "renamed" } });
-    await collection.updateOne({ _id: "emptied" }, { $unset: { username: "" } });
-
-    const problems = [];
-    const onDifference = ({ owner, problem }) => problem && problems.push(`${owner}: ${problem}`);
-    await users.reconcile({ fix: true, release: true, onDifference });
-    assert.match(problems.join("\n"), /^team: .* its own label\.$/);
-    assert.deepEqual(await held(), { acme: ["team"], alice: ["alice"], new: ["renamed"] });
-  });
-}
-
-for (const holder of ["seeded", "stranger"]) {
-  test(`reconciling keeps the stand-in of a third copy, if ${holder} holds the name`, async () => {
-    const { collection, database, namespace, kind, held } = await site();
-    const users = kind("username");
-    await users.create({ _id: "ann", username: "ann" });
-    await collection.insertOne({ _id: "seeded", username: "admin" });
-    const standIn = `namestore.copy.${database}`;
-    const adopt = (owner, database, identity) =>
-      client.databases.adopt([{ name: `${namespace}:admin`, owner }], { database, identity });
-    await adopt(holder, "us");
-    if (holder === "stranger") for (const label of ["us", "jp"]) await adopt("seeded", label);
-    await adopt(standIn, database, await users.identity());
+    await collection.updateOne({ _id: "emptied" }, { $rename: { username: "was" } });
 
     await users.reconcile({ fix: true, release: true });
-    assert.ok((await held()).admin.includes(standIn));
+    assert.deepEqual(Object.keys(await held()), ["acme", "alice", "new"]);
+    assert.equal(await isCompared(), false);
   });
 }
+
+test("a comparison counts again once the other kind has no document", async () => {
+  const { database, kind, isCompared } = await site();
+  const [users, teams] = [kind("username"), kind("slug")];
+  await teams.create({ _id: "team", slug: "acme" });
+  await users.reconcile({ fix: true });
+  assert.ok(warnings.some((each) => each.endsWith(`cluster open --without ${database}`)));
+  await teams.delete("team");
+  await users.reconcile({ fix: true });
+  assert.equal(await isCompared(), true);
+});
+
+test("a kind with its own label does not keep a comparison from counting", async () => {
+  const { kind, isCompared } = await site();
+  const teams = kind("slug", unique("teams"));
+  await teams.protect();
+  await teams.create({ slug: "acme" });
+  await kind("username").reconcile({ fix: true });
+  assert.equal(await isCompared(), true);
+});
+
+test("a protected field of an earlier version keeps its names", async () => {
+  const { collection, kind, held, isCompared } = await site();
+  const [users, teams] = [kind("username"), kind("slug")];
+  await teams.protect();
+  await teams.create({ _id: "team", slug: "acme" });
+  await collection.db.dropCollection("namestore_state"); // earlier versions store no fields
+  await users.create({ _id: "1", username: "alice" });
+  await users.reconcile({ fix: true, release: true });
+  assert.deepEqual(await held(), { acme: ["team"], alice: ["1"] });
+  assert.equal(await isCompared(), false);
+});
+
+test("unprotect retires a field until a process with that field sweeps", async () => {
+  const { collection, kind, isCompared } = await site();
+  const [former, present] = [kind("username"), kind("handle")];
+  await former.create({ username: "alice" });
+  await collection.updateMany({}, { $set: { handle: "alice" } });
+  await present.unprotect();
+  await former.sweep();
+  await present.reconcile({ fix: true });
+  assert.equal(await isCompared(), false);
+  await present.unprotect();
+  await present.reconcile({ fix: true });
+  assert.equal(await isCompared(), true);
+});
+
+test("the stored fields have their released form", async () => {
+  const { collection, kind } = await site({ namespace: "user" });
+  for (const path of ["username", "team.slug", "username"]) await kind(path, "eu").protect();
+  const stored = await collection.db.collection("namestore_state").find().toArray();
+  const golden = JSON.parse(readFileSync(process.env.GOLDEN_FIELDS, "utf8"));
+  assert.equal(JSON.stringify(stored), JSON.stringify([golden])); // also the order of the keys
+});
+
+/** Returns three collections that each have the document `seeded`, and have reconciled it. */
+async function seededSites({ holder, registry = client }) {
+  const namespace = unique("u");
+  if (holder) await registry.register(`${namespace}:admin`, { owner: holder });
+  const sites = [];
+  for (const region of ["eu", "us", "jp"]) {
+    const each = await site({ namespace, registry });
+    const users = each.kind("username");
+    const admin = { _id: "seeded", username: "admin" };
+    await each.collection.insertMany([admin, { _id: region, username: region }]);
+    await users.reconcile({ fix: true });
+    sites.push({ ...each, users });
+  }
+  return sites;
+}
+
+for (const holder of [undefined, "stranger"]) {
+  for (const last of [0, 1, 2]) {
+    test(`copy ${last} keeps a seeded name, if ${holder ?? "its key"} has held it`, async () => {
+      const sites = await seededSites({ holder });
+      const [{ users, namespace, held }] = sites.splice(last, 1);
+      const release = { fix: true, release: true };
+      await users.reconcile(release);
+      if (holder) await client.release(`${namespace}:admin`, { owner: holder });
+      for (const each of sites) {
+        await each.users.delete("seeded");
+        await each.users.reconcile(release);
+      }
+      await thrown(sites[0].users.create({ username: "admin" }), "NameRefused", {
+        refusal: "TAKEN",
+      });
+
+      await users.reconcile(release);
+      assert.deepEqual((await held()).admin, ["seeded"]);
+      await users.delete("seeded");
+      assert.equal((await held()).admin, undefined);
+    });
+  }
+}
+
+test("a copy that was deleted plainly loses only its own label", async () => {
+  const [eu, us] = await seededSites({});
+  await eu.collection.deleteOne({ _id: "seeded" });
+  await eu.users.reconcile({ fix: true, release: true });
+  const { owner, database, movingFrom } = await client.lookup(`${eu.namespace}:admin`);
+  assert.deepEqual([owner, database, movingFrom], ["seeded", us.database, ""]);
+});
+
+test("a rebuild from documents records the copies, and shares the other names", async () => {
+  const registry = new Client(process.env.CLOSED_URL, { timeoutMs: 60_000 });
+  const [eu, us, jp] = await seededSites({ registry });
+  await us.collection.insertOne({ _id: "namesake", username: "eu" });
+  await us.users.reconcile({ fix: true });
+  const { admin, eu: shared } = await eu.held();
+  assert.deepEqual(shared, ["eu", "namesake"]);
+  assert.deepEqual(admin, ["seeded", `namestore.copy.${jp.database}`]);
+  const { database, movingFrom } = await registry.lookup(`${eu.namespace}:admin`);
+  assert.deepEqual([database, movingFrom], [us.database, eu.database]);
+});

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Mapping
 from itertools import islice
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from namestore.contrib._claims import Swept
 from namestore.contrib.documents._errors import DocumentsSkipped
@@ -15,6 +15,14 @@ T = TypeVar("T")
 Document = Mapping[str, Any]
 
 STAMP = "namestore_stamp"
+
+
+class StoredField(NamedTuple):
+    """A field that has names, with the label and the namespace under which it registers them."""
+
+    label: str
+    namespace: str
+    path: str
 
 
 def skipped_error(

@@ -25,6 +25,7 @@ async function connectMongoose() {
   return (database, claims, step) => {
     function collection(name) {
       const [real, stepping] = [db.collection(name), db.collection(name)];
+      if (name === "namestore_state") return real; // storing the fields is no step of a change
       const steps = { findOne: "read", deleteMany: "lock", updateOne: "update", deleteOne: "delete" };
       for (const [method, what] of Object.entries(steps)) {
         stepping[method] = (...args) => step(what, () => real[method](...args));
