@@ -185,7 +185,10 @@ def test_a_person_and_her_posts_are_erased_and_no_row_loses_its_name(
 
     blog.delete("my-illness")
     stage.records()
-    assert stage.type(erase) == (0, "erased  names released: 0\n")
+    assert stage.type(erase) == (
+        0,
+        "erased  names released: 0  past holdings removed: 1  namespaces: post\n",
+    )
     assert [record.name for record in names.list()] == sorted(blog.names())
     feed = repr(events(names))
     words = ("marta", "divorce", "illness", "bobby", "gardens", "roses")
