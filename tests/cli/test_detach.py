@@ -39,6 +39,18 @@ def test_it_unlocks_the_names_of_one_label_in_one_namespace(run: Run, store: Obs
     assert run(*advised).exit_code == 0  # nothing is left, so it does not ask
 
 
+def test_it_refuses_beside_a_field_that_still_sweeps(run: Run, store: ObservedStore) -> None:
+    store.names.databases.adopt([("user:ann", "1")], database="eu", identity="x")
+    store.names.databases.report("eu", "x", swept=True)
+    detach = "databases", "detach", "eu", "user", "--yes"
+    refused = run(*detach)
+    assert (refused.exit_code, labels(store)) == (1, {"user:ann": ["eu"]})
+
+    advised = refused.stderr.partition("run: namestore-cli ")[2].split()
+    assert run(*advised, "--yes").exit_code == 0
+    assert (run(*detach).exit_code, labels(store)) == (0, {"user:ann": [""]})
+
+
 def test_it_asks_first(run: Run, store: ObservedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     store.names.databases.adopt([("user:ann", "1")], database="eu")
     for arguments in (("eu", "user"), ("", "user", "--yes"), ("eu", "user:a", "--yes")):
