@@ -49,7 +49,7 @@ def made_strict(prod: Path) -> Iterator[None]:
     command, *_ = commands_in(section_of("tls-and-tokens.md", "Identify callers by certificates"))
     run_program("sh", "-ec", command, cwd=prod).check_returncode()
     own = issue_certificate(callers, "callers", "me")
-    for caller in ("operator", "application"):
+    for caller in ("operator", "application", "staff"):
         with (prod / caller / "environment").open("a") as variables:
             variables.write(f"NAMESTORE_CERT={own.certificate}\nNAMESTORE_KEY={own.key}\n")
 
