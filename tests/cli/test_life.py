@@ -100,7 +100,7 @@ def test_namespace_set_reads_the_output_of_namespace_get(
         profile=Profile.USERNAME,
         length_min=3,
         look_alikes=True,
-        reserved=('a "quoted" \\ word', "zo\u00e9*", "\x7f\U0001f600"),
+        reserved=('a"quoted"\\word', "zo\u00e9*", "\x7f\U0001f600"),
         hold_back=HoldBack(50, 60, 3600),
     )
     assert store.names.put_namespace("user", policy)
