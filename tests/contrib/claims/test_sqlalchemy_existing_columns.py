@@ -211,8 +211,11 @@ def test_a_class_can_override_the_declaration_of_a_mixin(base: Any) -> None:
     assert sa.inspect(archived).columns["handle"] is table.c.handle
 
 
-def test_attributes_that_differ_from_their_columns_claim(base: Any, namestore: MemoryStore) -> None:
-    class Account(AbstractConcreteBase, base):
+def test_attributes_that_differ_from_their_columns_claim(namestore: MemoryStore) -> None:
+    class Base(DeclarativeBase):  # SQLAlchemy 2.0 cannot dispose of an `AbstractConcreteBase`
+        pass
+
+    class Account(AbstractConcreteBase, Base):
         strict_attrs = True
         handle = unique_name("user", sa.String(30))
 
@@ -221,7 +224,7 @@ def test_attributes_that_differ_from_their_columns_claim(base: Any, namestore: M
         __mapper_args__: ClassVar[Any] = {"polymorphic_identity": "person", "concrete": True}
         id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
 
-    class Team(base):
+    class Team(Base):
         __tablename__ = "prefixed_teams"
         __mapper_args__: ClassVar[Any] = {"column_prefix": "_"}
         id = mapped_column(sa.Uuid, primary_key=True, default=uuid4)
@@ -232,6 +235,6 @@ def test_attributes_that_differ_from_their_columns_claim(base: Any, namestore: M
         __tablename__ = "prefixed_clubs"
         club_id = mapped_column(sa.ForeignKey("prefixed_teams.id"), primary_key=True)
 
-    base.registry.configure()
+    Base.registry.configure()
     rows = Person(handle="ann"), Club(_name="chess", page="home")
-    assert claimed(base, namestore, *rows) == ["page:home", "user:ann", "user:chess"]
+    assert claimed(Base, namestore, *rows) == ["page:home", "user:ann", "user:chess"]
