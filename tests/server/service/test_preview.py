@@ -17,6 +17,8 @@ from namestore.server.service.preview import PolicyTrial
 from namestore.v1 import namespaces_pb2, records_pb2
 from namestore.v1 import registry_pb2 as pb
 from tests.support.fake_engine import FakeEngine
+from tests.support.lives import Life
+from tests.support.registry_driver import register
 
 POLICY = Policy(
     profile=Profile.USERNAME,
@@ -70,6 +72,23 @@ async def test_a_check_matches_the_registration(
 async def checked(node: Any, name: str, owner: str = "") -> pb.CheckResponse.Result:
     response: pb.CheckResponse = await node.check(pb.CheckRequest(names=[name], owner=owner), 5.0)
     return response.results[0]
+
+
+async def test_each_name_of_a_check_gets_the_answer_that_it_gets_alone(
+    node: Node, fake: FakeEngine
+) -> None:
+    """The check of post:old ends its expired reservation, which makes room in the namespace."""
+    fake.registry.decide(register("old", "post:old", ttl_ms=1000))
+    life = Life()
+    life.registry = fake.registry
+    life.put(Policy(profile="exact", names_max=1), "post")
+    life.pass_seconds(2)
+    names = ["post:old", "post:new", "no namespace", "user:Root", "user:", "user:Zoe\u0301"]
+    names += ["user:PayPal", "user:paypa1", "user:gone", "user:free", "user:free"]
+    together = await node.check(pb.CheckRequest(names=names), 5.0)
+    assert list(together.results) == [await checked(node, name) for name in names]
+    assert together.results[0].available
+    assert together.results[1].refusal == records_pb2.NAMESPACE_FULL
 
 
 async def test_a_check_without_an_owner_assumes_a_new_one(node: Node, fake: FakeEngine) -> None:
