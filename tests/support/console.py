@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 import httpx
 
-from namestore.server.config import CallersConfig, IssuerConfig, TokenConfig
+from namestore.server.config import ANONYMOUS, CallersConfig, IssuerConfig, TokenConfig
 from tests.support.certificates import Authority
 from tests.support.served_node import served_node
 
@@ -58,15 +58,26 @@ class Api:
 
 @contextmanager
 def console_node(
-    directory: Path, authority: Authority, *tokens: str, issuers: tuple[IssuerConfig, ...] = ()
+    directory: Path,
+    authority: Authority,
+    *tokens: str,
+    issuers: tuple[IssuerConfig, ...] = (),
+    anonymous: tuple[str, ...] = (),
 ) -> Iterator[Api]:
-    """Runs a node that knows the token `*` and these. Each consists of its rights, with commas."""
+    """Runs a node that knows the token `*` and these. Each consists of its rights, with commas.
+
+    `anonymous` has the rights of callers without a token.
+    """
     known = tuple(
         TokenConfig(f"staff-{number}", sha256(token.encode()).digest(), tuple(token.split(",")))
         for number, token in enumerate(("*", *tokens))
     )
+    if anonymous:
+        known += (TokenConfig(ANONYMOUS, None, anonymous),)
     files = authority.issue("server")
-    callers = CallersConfig(files.certificate, files.key, tokens=known, issuers=issuers)
+    callers = CallersConfig(
+        files.certificate, files.key, tokens=known, issuers=issuers, allow_anonymous=bool(anonymous)
+    )
     trusted = ssl.create_default_context(cafile=authority.certificate)
     headers = {"Authorization": "Bearer *"}
     with (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -110,3 +111,26 @@ def test_a_node_that_cannot_answer_lets_its_user_sign_out(page: Any) -> None:
     button(page, "Try again").wait_for()
     press(page, "Sign out")
     page.get_by_label("Token").wait_for()
+
+
+def test_a_failed_sign_in_keeps_no_token(page: Any) -> None:
+    page.goto("/")
+    page.get_by_label("Token").fill("read")
+    page.route("**/console/session", lambda route: route.abort())
+    press(page, "Sign in")
+    page.locator("form").get_by_role("alert").wait_for()
+    page.unroute("**/console/session")
+    page.reload()
+    page.get_by_label("Token").wait_for()
+
+
+def test_an_anonymous_user_can_sign_in(browser: Any, authority: Authority, tmp_path: Path) -> None:
+    with (
+        console_node(tmp_path, authority, anonymous=("check",)) as api,
+        new_page(browser, api.url) as page,
+    ):
+        page.goto("/#/name/user:ann")
+        press(page, "Sign in", "Cancel", "Sign in")
+        page.get_by_label("Token").fill("*")
+        page.keyboard.press("Enter")
+        button(page, "Register…").wait_for()

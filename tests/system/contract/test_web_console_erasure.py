@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.certificates import Authority
-from tests.support.console import Api, button, console_node, new_page, open_as, press
+from tests.support.console import Api, button, console_node, link_to, new_page, open_as, press
 
 pytestmark = pytest.mark.full
 
@@ -49,3 +49,34 @@ def test_only_a_complete_erasure_is_reported_as_one(page: Any, api: Api) -> None
 
     page.route(re.compile("owners:erase"), lambda route: route.fulfill(json={"released": "0"}))
     assert "too old" in report_of_erasing(page, "cem")
+
+
+def test_the_confirmation_counts_the_names_that_the_erasure_releases(page: Any, api: Api) -> None:
+    for name in ("user:dora", "user:d2", "user:other", "team:dora"):
+        api.register(name, "dora")
+    open_as(page, "*", "")
+    for begin, number in (("", "4"), ("user:do", "3")):
+        page.goto(f"/#/names?owner=dora&begin={begin}")
+        page.reload()
+        press(page, "Erase owner…", "Continue")
+        button(page, "Erase").wait_for()
+        assert re.findall(r"\d+", page.get_by_role("dialog").inner_text()) == [number]
+    press(page, "Erase")
+    button(page, "Close").wait_for()
+    assert (api.owner_of("user:other"), api.owner_of("team:dora")) == (None, "dora")
+
+
+def test_erased_names_leave_the_open_page_of_changes(page: Any, api: Api) -> None:
+    api.register("feed:shown", "eve")
+    open_as(page, "*", "changes?begin=feed:")
+    link_to(page, "feed:shown").wait_for()
+    press(page, "Pause")
+    api.register("feed:waiting", "eve")
+    page.locator(".lead").get_by_text("1 change").wait_for()
+    api.call("POST", "owners:erase", owner="eve")
+    link_to(page, "feed:shown").wait_for(state="detached")
+    api.register("feed:later", "fay")
+    page.locator(".lead").get_by_text("4 changes").wait_for()
+    press(page, "Pause")
+    link_to(page, "feed:later").wait_for()
+    assert link_to(page, "feed:waiting").count() == 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import permutations
 from typing import Any
 
 import pytest
@@ -61,6 +62,24 @@ def test_names_and_owners_that_differ_look_different(page: Any, api: Api) -> Non
         seen = {" ".join(text.split()) for text in column(page, number)}
         assert len(seen) == len(texts) + 2
         assert not set("".join(seen)) & set("\u00a0\u200b\u0410\u202e\u0301")
+
+
+def test_a_list_and_the_page_of_a_name_mean_the_same_by_a_date(page: Any, api: Api) -> None:
+    api.register("dated:ann", "first")
+    api.call("PATCH", "names/dated:ann", owner="first", newOwner="second")
+    open_as(page, "*", "names?begin=dated:")
+    listed = page.locator("tbody time").get_attribute("datetime")
+    label = page.locator("thead th").last.inner_text()
+    link_to(page, "dated:ann").click()
+    assert page.locator(f"dt:text-is('{label}') + dd time").get_attribute("datetime") == listed
+
+
+def test_a_filter_with_an_impossible_namespace_is_refused(page: Any) -> None:
+    open_as(page, "*", "")
+    for view in ("Names", "Changes"):
+        page.goto(f"/#/{view.lower()}?begin=User:al")
+        page.get_by_role("heading", name=view).wait_for()
+        page.get_by_role("main").get_by_role("alert").get_by_text("User").wait_for()
 
 
 def test_a_search_and_its_dialogs_keep_the_exact_text(page: Any, api: Api) -> None:
@@ -161,3 +180,35 @@ def test_a_list_keeps_its_page_its_position_and_the_focus(page: Any, api: Api) -
     assert wanted.bounding_box()["y"] == top
     press(page, "Previous")
     link_to(page, "long:050").wait_for()
+
+
+# Returns the characters of each element, as they appear from left to right.
+AS_DRAWN = """elements => elements.map((element) => {
+    const walker = document.createTreeWalker(element, NodeFilter.SHOW_TEXT), found = [];
+    while (walker.nextNode()) {
+        for (const [place, character] of walker.currentNode.data.split("").entries()) {
+            const range = new Range();
+            range.setStart(walker.currentNode, place);
+            range.setEnd(walker.currentNode, place + 1);
+            found.push([range.getBoundingClientRect().x, character]);
+        }
+    }
+    return found.sort(([a], [b]) => a - b).map(([, character]) => character).join("");
+})"""
+
+
+def test_texts_that_mix_directions_look_different(page: Any, api: Api) -> None:
+    """It tries every order of a Hebrew and a Latin letter, two kinds of digits, and a hyphen."""
+    hebrew, arabic = "\u05d3\u05e0\u05d9", "\u0639\u0644\u064a"
+    texts = ["".join(each) for each in permutations("\u05d3a1\u0662-", 3)]
+    texts += [f"{hebrew}1", f"1{hebrew}", f"ali {arabic}", f"{arabic} ali", f"{hebrew} 12 {arabic}"]
+    for text in texts:
+        api.register(f"rtl:{text}", text)
+    open_as(page, "*", "names?begin=rtl:")
+    page.get_by_role("table").wait_for()
+    drawn = page.locator("tbody a").evaluate_all(AS_DRAWN)
+    press(page, "Next")
+    link_to(page, f"rtl:{arabic} ali").wait_for()
+    drawn += page.locator("tbody a").evaluate_all(AS_DRAWN)
+    assert len(set(drawn)) == 2 * len(texts)  # a name and an owner each
+    assert f"rtl:{arabic[::-1]} 12 {hebrew[::-1]}" in drawn  # it is read from the right

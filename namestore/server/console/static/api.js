@@ -33,15 +33,18 @@ export function hasToken() {
 }
 
 // Finds out who is signed in. Without a token, this works if callers may be anonymous.
+// A new token is kept only once the node has accepted it.
 export async function signIn(token) {
   if (token && !/^[!-~]+$/.test(token)) throw new Problem({ detail: "This is not a token: it contains spaces or special characters." });
-  if (token) sessionStorage.setItem(TOKEN, token);
   try {
-    session = await ask("console/session");
+    const given = token && { Authorization: `Bearer ${token}` };
+    const response = await send("console/session", { headers: headers(given), signal: within(ANSWER_MS) });
+    session = await received(response.json());
   } catch (error) {
     if (isTurnedAway(error)) sessionStorage.removeItem(TOKEN);
     throw error;
   }
+  if (token) sessionStorage.setItem(TOKEN, token);
   return session;
 }
 
@@ -134,9 +137,11 @@ export function nameAt(name) {
 // Follows changes since a revision until the signal aborts, and reconnects if necessary. Hidden tabs
 // pause, because browsers open only six connections to a node. `take` receives the data of each event
 // as JSON text, because most of the thousands per second are never parsed. `state` receives a Problem
-// while the feed is interrupted, and null while it runs.
+// while the feed is interrupted, and null while it runs. If the feed cannot continue without a gap,
+// it ends, and returns true.
 export async function follow(prefix, revision, take, state, signal) {
-  let lastId = "", query = new URLSearchParams({ prefix, from_revision: revision });
+  const query = new URLSearchParams({ prefix, from_revision: revision });
+  let lastId = "";
   while (!signal.aborted) {
     if (document.hidden) await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true, signal }));
     const silent = new AbortController();
@@ -163,15 +168,12 @@ export async function follow(prefix, revision, take, state, signal) {
     } catch (error) {
       if (signal.aborted) return;
       // The feed does not reach back that far, as on a cluster's first day. Nothing new is missed.
-      if (error.reason === "REVISION_COMPACTED" && !lastId && query.has("from_revision")) {
+      if (error.reason === "REVISION_COMPACTED" && !lastId) {
         query.set("from_revision", error.members.oldestRevision);
         continue;
       }
+      if (error.reason === "REVISION_COMPACTED") return true;
       if (!document.hidden) state(error);
-      if (error.reason === "REVISION_COMPACTED") {  // continue with new changes only
-        lastId = "";
-        query = new URLSearchParams({ prefix });
-      }
       if (error.status === 403) return;
     } finally {
       clearTimeout(waiting);

@@ -6,6 +6,8 @@ import { announce, count, decimal, duration, h, number, sentence, table, text, u
 const EVERY_MS = 2000;
 // Time between the first two requests, because a rate needs two.
 const FIRST_MS = 500;
+// After a longer pause, as in a hidden tab, a rate would be the average of that pause.
+const PAUSE_MS_MAX = 4 * EVERY_MS;
 const KEPT_MS = 5 * 60 * 1000;
 // Nodes warn from these values on.
 const BACKUP_AGE_S_MAX = 5 * 60, CERTIFICATE_LIFE_S_MIN = 30 * 86400;
@@ -17,6 +19,7 @@ const seen = [];
 let last = null;
 
 export async function showCluster(place, signal) {
+  last = null;
   keepShowing(place, await look(place, signal), signal);
 }
 
@@ -56,7 +59,8 @@ function remember(cluster) {
   const at = Date.now();
   const responseMs = most(cluster, "responseTimeMs");
   const isClosed = cluster.nodes.some((node) => node.missingAfter);  // closing and opening skip revisions
-  if (last && !isClosed && cluster.revision >= last.revision && at > last.at) {
+  if (!last || isClosed || at - last.at > PAUSE_MS_MAX) seen.length = 0;
+  else if (cluster.revision >= last.revision && at > last.at) {
     seen.push({ at, changes: ((cluster.revision - last.revision) * 1000) / (at - last.at), responseMs });
   }
   last = isClosed ? null : { at, revision: cluster.revision };
@@ -79,7 +83,8 @@ function judge({ nodes, leaderId, hasQuorum, postgres, revision }) {
   }
   const members = nodes.filter((node) => node.isVoter);
   const up = members.filter(isUp).length;
-  const running = members.filter((node) => node.state !== "unreachable").length;
+  // A frozen node keeps its connections for a while. Without a leader, they prove nothing.
+  const running = members.filter((node) => node.state !== "unreachable" && (leaderId || node.state !== "connected")).length;
   const needed = Math.floor(members.length / 2) + 1;
   const spare = up - needed;
   if (!hasQuorum || running < needed) {
@@ -92,7 +97,7 @@ function judge({ nodes, leaderId, hasQuorum, postgres, revision }) {
     };
   }
   if (!leaderId) {
-    return { level: "bad", title: "The nodes are electing a leader", more: "This takes about a second. Until then, calls wait." };
+    return { level: "bad", title: "The nodes are electing a leader", more: "This usually takes about a second. Until then, calls wait." };
   }
   if (closed) return judgeClosed(closed, revision);
   // A frozen node keeps its connections for some seconds. But so does a healthy one behind a firewall.
@@ -121,10 +126,11 @@ function judge({ nodes, leaderId, hasQuorum, postgres, revision }) {
     : { level: "warning", title: `${allUp} of ${all.length} nodes are up`, more };
 }
 
-function judgeClosed({ missingAfter, closedBecause }, revision) {
+function judgeClosed({ missingAfter, missingAfterRevision, closedBecause }, revision) {
+  const lack = missingAfterRevision ? `the changes after ${new Date(missingAfter).toLocaleString()}` : "any name";
   const more = revision === 0
     ? "It has no data. On its first day, run namestore-cli cluster open. If it has had names, bring its data back or restore a backup instead."
-    : `It is closed because ${closedBecause}, and may lack the changes after ${new Date(missingAfter).toLocaleString()}. Names cannot be registered until an operator opens it.`;
+    : `It is closed because ${closedBecause}, and may lack ${lack}. Names cannot be registered until an operator opens it.`;
   return { level: "bad", title: "The cluster is closed", more };
 }
 

@@ -1,13 +1,14 @@
 // Dialogs for changes: the first step shows the fields, the second one asks for confirmation.
 //
 // Invariant: once a request is sent, the dialog stays until it can say what happened, even if that
-// is unknown. Closing it would not take the request back.
+// is unknown. Closing it would not take the request back. No single gesture passes two steps.
 
 import { newKey } from "./api.js";
 import { h } from "./dom.js";
 import { fieldNamed, withLabels } from "./messages.js";
 
 const NOT_APPLIED = "Nothing was changed: try again.";
+const CLOSED = "Nothing was changed.";
 const UNKNOWN = "The change may have been applied. Try again to find out: it cannot be applied twice.";
 // Someone else has changed what the page showed. Other values would not help.
 const OUTDATED = ["NAME_NOT_FOUND", "NOT_OWNER", "STALE_FENCE"];
@@ -17,18 +18,22 @@ const DECIDED = [400, 404, 409];
 // Opens a dialog for a change. After the change, the view is refreshed.
 //
 // title: The change, such as ["Release ", text(name)].
-// fields: The values to enter first: [{name, label, value, hint, optional, isFlag, isList}]. Each
-//   name is that of the API, so that errors can use the label instead.
-// consequences: Returns what will happen for these values, as an array of sentences or elements.
+// fields: The values to enter first: [{name, label, value, hint, optional, isFlag, isList, check}].
+//   Each name is that of the API, so that errors can use the label instead. `check` returns what is
+//   wrong with a text, or "".
+// prepare: Asks the node for what the confirmation needs, given a signal.
+// consequences: Returns what will happen, as an array of sentences or elements, given the values
+//   and the result of `prepare`, which is undefined after an error.
 // action: The text of the last button.
 // isLoss: True if somebody loses something.
 // run: Makes the change, given the values and options for `tell`. A retry gets the same key.
 // explain: Returns sentences or elements for an error. Nothing: the node's message is shown.
 // report: Returns what to show after the change, given the answer. Default: the dialog closes.
 // next: Returns the page to show after the change, given the values. Default: the same page.
-export function change({ title, fields = [], consequences, action, isLoss = false, run, explain, report, next }) {
+export function change({ title, fields = [], prepare, consequences, action, isLoss = false, run, explain, report, next }) {
   const dialog = h("dialog", { "aria-labelledby": "dialog-title" });
   const here = location.hash;
+  const closing = new AbortController();
   // `waiting` aborts the request that is under way.
   let waiting = null, isUnknown = false;
 
@@ -51,9 +56,16 @@ export function change({ title, fields = [], consequences, action, isLoss = fals
     if (!wrongField.isFlag) input.setSelectionRange(input.value.length, input.value.length);
   }
 
-  function confirm(values) {
+  // The confirmation waits for `prepare`, so that its button never comes before its facts.
+  async function confirm(values) {
+    if (!prepare) return showConfirmation(values);
+    showMessage(h("p", { role: "status" }, "Asking the node…"), "Cancel");
+    showConfirmation(values, await prepare(closing.signal).catch(() => undefined));
+  }
+
+  function showConfirmation(values, prepared) {
     const key = newKey(), outcome = h("div"), stay = dismiss("Cancel");
-    const button = h("button", { type: "submit", class: isLoss ? "main danger" : "main" }, action);
+    const button = h("button", { type: "submit", class: isLoss ? "main confirm danger" : "main confirm" }, action);
     const showProgress = (isBusy, content) => {
       outcome.replaceChildren(content);
       button.setAttribute("aria-disabled", isBusy);  // with `disabled`, it would lose the focus
@@ -71,17 +83,18 @@ export function change({ title, fields = [], consequences, action, isLoss = fals
       isUnknown = retry === "same-id" || (isUnknown && !DECIDED.includes(error.status));
       if (!isUnknown && retry === "never") return refuse(values, error);
       const why = error.name === "AbortError" ? "The node has not answered yet." : withLabels(error, fields);
+      if (!isUnknown && error.reason === "CLUSTER_CLOSED") return showMessage(alert([why, CLOSED]));
       showProgress(false, alert([why, isUnknown ? UNKNOWN : NOT_APPLIED]));
       button.textContent = "Try again";
-    }, paragraphs(consequences(values)), outcome, h("div", { class: "buttons" }, stay, button));
-    stay.focus();
+    }, paragraphs(consequences(values, prepared)), outcome, h("div", { class: "buttons" }, stay, button));
+    focusFromTop(stay);
   }
 
   function succeed(values, answer) {
     isUnknown = false;
     // If the user has gone to another page meanwhile, this returns to the result.
     const address = next?.(values) ?? here;
-    if (report) showEnd(h("div", { role: "status" }, paragraphs(report(answer))));
+    if (report) showMessage(h("div", { role: "status" }, paragraphs(report(answer))));
     else dialog.close();
     if (address === location.hash) refresh();
     else if (!report) location.hash = address;
@@ -94,22 +107,39 @@ export function change({ title, fields = [], consequences, action, isLoss = fals
     const problem = explain?.(error) || [withLabels(error, fields)];
     // Refreshing would discard a form, so it is done only if the registry differs from the page.
     if (isOutdated || (error.status === 409 && location.hash.startsWith("#/name"))) refresh();
-    if (isOutdated) showEnd(alert(["Nothing was changed, because the page was out of date. It now shows the present state."]));
+    if (isOutdated) showMessage(alert(["Nothing was changed, because the page was out of date. It now shows the present state."]));
     else if (fields.length) askForValues(values, problem, fieldNamed(fields, error.members.field));
-    else showEnd(alert(problem));
+    else showMessage(alert(problem));
   }
 
-  function showEnd(content) {
-    const close = dismiss("Close");
+  function showMessage(content, label = "Close") {
+    const close = dismiss(label);
     showStep(() => {}, content, h("div", { class: "buttons" }, close));
-    close.focus();
+    focusFromTop(close);
   }
 
+  // The buttons come last, but a long text must open at its beginning.
+  function focusFromTop(button) {
+    button.focus({ preventScroll: true });
+    dialog.scrollTop = 0;
+  }
+
+  // The second click of a double click, or a key that repeats, would hit a step that nobody has read.
+  dialog.addEventListener("click", (event) => {
+    if (event.detail < 2) return;
+    event.preventDefault();
+    event.stopPropagation();
+  }, { capture: true });
+  dialog.addEventListener("keydown", (event) => {
+    const presses = event.key === "Enter" || event.key === " " && event.target.matches("button, [type=checkbox]");
+    if (event.repeat && presses) event.preventDefault();
+  });
   dialog.addEventListener("cancel", (event) => { if (waiting) event.preventDefault(); });
   dialog.addEventListener("close", () => {
     // A second Escape closes a dialog in any case, and so does going to another page.
     if (waiting) return dialog.showModal();
     dialog.remove();
+    closing.abort();
     if (isUnknown) refresh();
     // A refresh may have removed the button that opened the dialog.
     if (document.activeElement === document.body) document.getElementById("main").focus({ preventScroll: true });
@@ -129,7 +159,8 @@ function inputFor(field, value) {
   const common = { id: `field-${field.name}`, required: !field.optional, "aria-describedby": field.hint ? `hint-${field.name}` : null };
   if (field.isFlag) return h("input", { ...common, type: "checkbox", checked: Boolean(value) });
   if (field.isList) return h("textarea", { ...common, rows: 2, spellcheck: "false" }, (value ?? []).join("\n"));
-  return h("input", { ...common, value: value ?? "", pattern: field.optional ? null : ".*\\S.*", autocomplete: "off", spellcheck: "false" });
+  const oninput = field.check && (({ target }) => target.setCustomValidity(field.check(target.value)));
+  return h("input", { ...common, oninput, value: value ?? "", pattern: field.optional ? null : ".*\\S.*", autocomplete: "off", spellcheck: "false" });
 }
 
 // A space can be a part of a name or an owner, so it stays. The confirmation shows it.

@@ -2,10 +2,13 @@
 //
 // Invariant: text from callers only becomes text nodes and attributes, never markup.
 
+import { directed } from "./directions.js";
 import { pieces } from "./spelling.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 const SVG_TAGS = new Set(["svg", "path", "line", "title"]);
+// Stands for a sign while a text gets its directions. In a caller's text, it becomes a sign itself.
+const SIGN = "\ufffc";
 
 // Creates an element. `on…` attributes are listeners. Null, false and undefined are left out.
 export function h(tag, attributes, ...children) {
@@ -76,14 +79,22 @@ function kind(column) {
 // Shows text from callers, such as a name or an owner. Its direction affects nothing else, and
 // characters that a reader would miss become signs.
 export function text(value) {
-  return h("bdi", null, pieces(value).map((piece) => piece.isSign ? h("bdi", { class: "sign" }, piece.text) : piece.text));
+  const all = pieces(value);
+  const signs = all.filter((piece) => piece.isSign).map((piece) => h("bdi", { class: "sign" }, piece.text));
+  const draw = (run) => {
+    if (run.direction) return h("bdo", { dir: run.direction }, run.runs.map(draw));
+    return run.split(SIGN).map((plain, place) => [place > 0 && signs.shift(), plain || null]);
+  };
+  return h("bdi", null, draw(directed(all.map((piece) => piece.isSign ? SIGN : piece.text).join(""))));
 }
 
 // Turns a message of the node into a sentence. A message can begin with an address or the name of
 // a token, so only these words get a capital letter.
 export function sentence(message) {
   const capitalized = message.replace(/^(the|this|these|there|another|too|a name|a row) (?!lacks|may not|has no)/, (start) => start[0].toUpperCase() + start.slice(1));
-  return capitalized + (/[.!?]$/.test(message) ? "" : ".");
+  // Without quotes, "the right claim" reads like the opposite of a wrong claim.
+  const quoted = capitalized.replace(/^([^'"]* lacks the right) (?!for )([a-z]+)/, "$1 “$2”");
+  return quoted + (/[.!?]$/.test(message) ? "" : ".");
 }
 
 export function link(name) {

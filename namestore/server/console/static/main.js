@@ -10,9 +10,11 @@ import { showName, showSearch } from "./names.js";
 import { notePlace, restorePlace } from "./place.js";
 import { showPolicies, showPolicy } from "./policies.js";
 import { askWho, tokenFromProvider } from "./sign-in.js";
+import { followStatus, onStatus } from "./status.js";
 
 const main = document.getElementById("main");
 const header = document.getElementById("header");
+const closed = document.getElementById("closed");
 const query = document.getElementById("query");
 
 const PAGES = [
@@ -22,6 +24,8 @@ const PAGES = [
   { path: "databases", label: "Databases", isShown: () => may("claim") || may("operate") || may("list", "") },
   { path: "changes", label: "Changes", isShown: () => may("watch") },
 ];
+
+const ERROR_TITLES = { INVALID_NAME: "This is not a valid name", CLUSTER_CLOSED: "The cluster is closed" };
 
 // Ends the work of the current view.
 let leaving = new AbortController();
@@ -47,6 +51,8 @@ async function show() {
   const place = waitingPage("Loading…");
   main.replaceChildren(place);
   showNavigation(page === "name" ? "names" : page);
+  closed.hidden = page === "";  // the page Cluster says it in its heading
+  if (page) followStatus(signal);
   const begin = parameters.get("begin") ?? "";
   const searched = page === "name" || page === "search" ? value : page === "names" && begin ? `${begin}*` : "";
   query.value = /\p{Bidi_Control}/u.test(searched) ? "" : searched;  // a field would show it reversed
@@ -61,10 +67,12 @@ async function show() {
     else await showCluster(place, signal);
   } catch (error) {
     if (signal.aborted) return;
+    const isClosed = error.reason === "CLUSTER_CLOSED";
+    if (isClosed) onStatus((status) => { if (!status.closure) show(); }, signal);
     place.replaceChildren(
-      h("h1", null, error.reason === "INVALID_NAME" ? "This is not a valid name" : "This cannot be shown"),
+      h("h1", null, ERROR_TITLES[error.reason] ?? "This cannot be shown"),
       h("p", null, sentence(error.message)),
-      error.members?.retry === "never" ? "" : h("button", { type: "button", onclick: show }, "Try again"));
+      isClosed || error.members?.retry === "never" ? "" : h("button", { type: "button", onclick: show }, "Try again"));
     if (!error.members) throw error;
   }
   if (!signal.aborted) restorePlace(main);
@@ -89,17 +97,18 @@ async function enter(token) {
   document.getElementById("search").hidden = !may("check") && !may("read") && !may("register");
   document.getElementById("account").replaceChildren(...(session.caller ? [
     h("span", { title: "You are signed in as" }, text(session.caller)),
-    hasToken() && h("button", { type: "button", class: "quiet", onclick: () => leave("") }, "Sign out"),
-  ].filter(Boolean) : []));
+    h("button", { type: "button", class: "quiet", onclick: () => leave("", !hasToken()) }, hasToken() ? "Sign out" : "Sign in"),
+  ] : []));
   await show();
 }
 
-function leave(message) {
+function leave(message, mayReturn = false) {
   signOut();
   leaving.abort();
   document.querySelector("dialog")?.close();
   header.hidden = true;
-  return askWho(main, enter, message);
+  closed.hidden = true;
+  return askWho(main, enter, message, mayReturn);
 }
 
 // -- the frame ------------------------------------------------------------------------------------

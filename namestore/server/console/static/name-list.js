@@ -6,17 +6,10 @@ import { eraseButtons } from "./erasure.js";
 import { missingRight } from "./messages.js";
 import { ownerLink } from "./names.js";
 import { keep } from "./place.js";
-import {
-  askForNamespace,
-  lacksNamespace,
-  listed,
-  partsWithRight,
-  prefixField,
-  prefixIn,
-} from "./prefixes.js";
+import { listed, namespaceProblem, partsWithRight, prefixField, prefixIn } from "./prefixes.js";
 
 const PAGE_SIZE = 50;
-const COLUMNS = [{ label: "Name" }, { label: "Owner" }, { label: "Held since" }];
+const COLUMNS = [{ label: "Name" }, { label: "Owner" }, { label: "Registered" }];
 // Where a page begins: the place of a prefix among those that are listed, and the node's token.
 const START = { at: 0, token: "" };
 
@@ -34,9 +27,9 @@ export async function showNames(place, begin, owner, signal) {
     return;
   }
   const form = filters(begin, owner);
-  if (lacksNamespace(begin)) {
-    const addressIn = (prefix) => addressOf(prefix, owner);
-    place.replaceChildren(heading, form, await askForNamespace(begin, "list", addressIn, signal));
+  const problem = await namespaceProblem(begin, "list", (each) => addressOf(each, owner), signal);
+  if (problem) {
+    place.replaceChildren(heading, form, problem);
     return;
   }
   const parts = partsWithRight("list", begin);

@@ -1,7 +1,7 @@
 // The filter "Names that begin with", which means the same on the pages Names and Changes.
 
 import { ask, grantedNamespaces, may, scope } from "./api.js";
-import { h, text } from "./dom.js";
+import { h, sentence, text } from "./dom.js";
 
 const NAMESPACES_MAX = 100;
 
@@ -43,12 +43,22 @@ export async function knownNamespaces(signal) {
   return [...found].sort().slice(0, NAMESPACES_MAX);
 }
 
-export function lacksNamespace(prefix) {
-  return prefix !== "" && !prefix.includes(":");
+// Returns a message if a prefix has no namespace, or an impossible one. `addressOf` returns the page
+// for a prefix.
+export async function namespaceProblem(prefix, verb, addressOf, signal) {
+  if (prefix === "") return null;
+  if (!prefix.includes(":")) return askForNamespace(prefix, verb, addressOf, signal);
+  try {
+    await ask("console/prefixes", { prefix }, signal);
+    return null;
+  } catch (error) {
+    if (error.members?.field !== "prefix") throw error;
+    return h("p", { class: "problem", role: "alert" }, sentence(error.message));
+  }
 }
 
-// Says that a prefix has no namespace, and offers some. `addressOf` returns the page for a prefix.
-export async function askForNamespace(prefix, verb, addressOf, signal) {
+// Says that a prefix has no namespace, and offers some.
+async function askForNamespace(prefix, verb, addressOf, signal) {
   // The text can be the beginning of a local part, or a namespace without its colon.
   const choices = (await knownNamespaces(signal))
     .map((namespace) => (namespace === prefix ? `${prefix}:` : `${namespace}:${prefix}`))

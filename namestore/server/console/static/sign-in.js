@@ -10,8 +10,9 @@ const UNDER_WAY = "namestore.signing-in";
 // The node waits this long for a provider. For a token, it may ask twice.
 const PROVIDER_S = 5;
 
-// Shows the ways to sign in. `enter` receives a token and shows the console.
-export async function askWho(place, enter, message) {
+// Shows the ways to sign in. `enter` receives a token and shows the console. `mayReturn`: the user
+// had the console without a token.
+export async function askWho(place, enter, message, mayReturn) {
   document.title = "Sign in – namestore";
   const problem = h("p", { class: "problem", role: "alert" }, message && sentence(message));
   const token = h("input", { id: "token", type: "password", autocomplete: "current-password", required: true, spellcheck: "false" });
@@ -34,7 +35,8 @@ export async function askWho(place, enter, message) {
     h("h1", null, "Sign in to namestore"),
     h("form", { onsubmit: submitted },
       h("label", { for: "token" }, "Token"), token,
-      h("p", { class: "hint" }, "This tab forgets it when you close it."), problem, button),
+      h("p", { class: "hint" }, "This tab forgets it when you close it."), problem,
+      h("div", { class: "buttons" }, button, mayReturn && h("button", { type: "button", onclick: () => location.reload() }, "Cancel"))),
     others));
   token.focus();
   await showProviders(others);

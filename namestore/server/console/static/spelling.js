@@ -4,7 +4,7 @@
 // reader would miss is replaced by a sign: ␣ for a space, and its code for any other.
 
 // Invisible characters, and those of the signs themselves, so that no name can imitate a sign.
-const UNSEEN = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800␣⟨⟩]/gu;
+const UNSEEN = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffc␣⟨⟩]/gu;
 // A single space between two words can be seen.
 const STRAY_SPACE = /^ | $| (?= )|(?<= ) /g;
 const WORD = /[\p{L}\p{M}]+/gu;
