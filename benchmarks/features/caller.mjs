@@ -1,7 +1,6 @@
-// Prints the features that it offers. Then it reads a job from each line, and prints its seconds and
-// its answers. See javascript.py.
-import { createInterface } from "node:readline";
+// Calls the client of the npm package.
 import { Client } from "namestore";
+import { serve } from "./jobs.mjs";
 
 const names = new Client(process.argv[2], { timeoutMs: 30_000 });
 const database = "benchmark";
@@ -33,12 +32,4 @@ const features = {
   },
 };
 
-console.log(JSON.stringify(Object.keys(features)));
-for await (const line of createInterface({ input: process.stdin })) {
-  const [feature, calls] = JSON.parse(line);
-  await names.check("user:connects");
-  const answers = [];
-  const began = performance.now();
-  for (const call of calls) answers.push(await features[feature](...call));
-  console.log(JSON.stringify([(performance.now() - began) / 1000, answers]));
-}
+await serve(features, () => names.check("user:connects"));

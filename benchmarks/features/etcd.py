@@ -1,4 +1,4 @@
-"""etcd as the peer: through grpcio for the clients, and through its tools for the commands.
+"""etcd as the peer: through grpcio for clients and rows, and through its tools for commands.
 
 A name is a key, and its owner the value. etcd has no policy, history or erasure.
 """
@@ -11,16 +11,18 @@ import json
 import re
 import subprocess
 import threading
+import time
 from base64 import b64decode
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import grpc
 
 from benchmarks.features.interface import PAYLOAD, RESERVATION_SECONDS, Interface
+from benchmarks.features.rows import Rows, changed_names
 from benchmarks.names import NAMESPACE, POST_NAMESPACE
-from benchmarks.processes import as_user, run
+from benchmarks.processes import BenchmarkError, as_user, run
 from benchmarks.systems.etcd import EtcdApi, pb, program
 from namestore import slugify
 from namestore.api.limits import PAGE_SIZE_MAX
@@ -28,6 +30,8 @@ from namestore.client.batches import batches
 
 _PREFIX, _END = f"{NAMESPACE}:".encode(), f"{NAMESPACE};".encode()
 _OWNER = re.compile(r"^account-\w+", re.MULTILINE)
+# The values of a name of a row: while a write adds it, afterwards, and while a write removes it.
+_PENDING, _SETTLED, _LEAVING = "pending", "settled", "leaving"
 
 
 def _is_free(name: str) -> Any:
@@ -142,8 +146,77 @@ class EtcdCalls(Interface):
         feed.cancel()
         return owners
 
+    def claim(self, removed: Sequence[str], added: Sequence[str]) -> bool:
+        """Takes the names that the write of a row adds, and marks those that it removes."""
+        conditions = [*map(_is_free, added), *(_is_held(name, _SETTLED) for name in removed)]
+        taking = [_put(name, _PENDING) for name in added]
+        return self._if(conditions, *taking, *(_put(name, _LEAVING) for name in removed))
+
+    def settle(self, removed: Sequence[str], added: Sequence[str]) -> bool:
+        """Confirms the added names of a claim, and frees the removed names."""
+        conditions = [_is_held(name, _PENDING) for name in added]
+        conditions += [_is_held(name, _LEAVING) for name in removed]
+        confirming = [_put(name, _SETTLED) for name in added]
+        return self._if(conditions, *confirming, *map(_delete, removed))
+
+    def values_in(self, namespace: str) -> dict[str, str]:
+        """Returns the value of each name in a namespace, by its local part."""
+        start, end = f"{namespace}:".encode(), f"{namespace};".encode()
+        found = self._api.range(pb.RangeRequest(key=start, range_end=end)).kvs
+        return {each.key.removeprefix(start).decode(): each.value.decode() for each in found}
+
     def close(self) -> None:
         self._channel.close()
+
+
+class RowsWithEtcd(Interface):
+    """The peer of rows: the same write, with a transaction in etcd before it and one after it.
+
+    A write of many rows needs these transactions for each batch of names.
+
+    Args:
+        rows: A table without namestore.
+        leader: The address of etcd's leader.
+    """
+
+    def __init__(self, rows: Rows, leader: str) -> None:
+        self._rows, self._etcd = rows, EtcdCalls(leader)
+
+    def offers(self, feature: str) -> bool:
+        return self._rows.offers(feature)
+
+    def call(self, feature: str, calls: Sequence[Sequence[Any]]) -> tuple[float, Sequence[object]]:
+        self._rows.prepare(feature, calls)
+        seconds, answers = 0.0, []
+        for arguments in calls:
+            removed, added = map(self._keys, changed_names(feature, arguments))
+            seconds += self._transact(self._etcd.claim, removed, added)
+            write_seconds, (answer,) = self._rows.write(feature, [arguments])
+            seconds += write_seconds + self._transact(self._etcd.settle, removed, added)
+            answers.append(answer)
+        self._rows.verify(feature, calls)
+        if self._etcd.values_in(self._rows.label) != dict.fromkeys(self._rows.written, _SETTLED):
+            raise BenchmarkError(f"etcd lacks names of {self._rows.label}, or has others")
+        return seconds, answers
+
+    def _keys(self, names: Sequence[str]) -> Sequence[str]:
+        return [f"{self._rows.label}:{name}" for name in names]
+
+    def _transact(
+        self,
+        transaction: Callable[[Sequence[str], Sequence[str]], bool],
+        removed: Sequence[str],
+        added: Sequence[str],
+    ) -> float:
+        """Returns the seconds that it takes. Only writes of a single row remove a name."""
+        began = time.perf_counter()
+        for batch in list(batches(added)) or [[]]:
+            if not transaction(removed, batch):
+                raise BenchmarkError(f"etcd has refused {[*removed, *batch]!r:.200}")
+        return time.perf_counter() - began
+
+    def close(self) -> None:
+        self._etcd.close()
 
 
 class EtcdCommands(Interface):
