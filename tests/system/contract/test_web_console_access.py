@@ -12,7 +12,7 @@ import pytest
 from namestore.server.access import providers
 from namestore.server.config import IssuerConfig
 from tests.support.certificates import Authority
-from tests.support.console import Api, button, console_node, new_page, open_as, press
+from tests.support.console import Api, button, console_node, link_to, new_page, open_as, press
 
 pytest.importorskip("joserfc")
 
@@ -44,7 +44,8 @@ def api(
         for issuer in issuers.values()
     )
     directory = tmp_path_factory.mktemp("node")
-    with console_node(directory, authority, "read", "watch:team:", issuers=configs) as api:
+    tokens = "read", "watch:team:", "list:user:"
+    with console_node(directory, authority, *tokens, issuers=configs) as api:
         api.register("user:ann", "ann")
         yield api
 
@@ -74,6 +75,11 @@ def test_each_page_names_the_right_that_is_missing(page: Any) -> None:
     press(page, "Sign out")
     open_as(page, "watch:team:", "changes?begin=user:")
     page.get_by_text("watch:user:", exact=True).wait_for()
+
+
+def test_the_right_to_list_is_enough_to_filter_names(page: Any) -> None:
+    open_as(page, "list:user:", "names?begin=user:a")
+    link_to(page, "user:ann").wait_for()
 
 
 def test_a_message_keeps_the_name_of_a_token(page: Any) -> None:
