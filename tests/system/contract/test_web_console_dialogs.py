@@ -8,7 +8,16 @@ from typing import Any
 import pytest
 
 from tests.support.certificates import Authority
-from tests.support.console import Api, button, console_node, link_to, new_page, open_as, press
+from tests.support.console import (
+    Api,
+    button,
+    console_node,
+    has_focus,
+    link_to,
+    new_page,
+    open_as,
+    press,
+)
 
 pytestmark = pytest.mark.full
 
@@ -34,11 +43,18 @@ def middle_of(element: Any) -> tuple[float, float]:
     return box["x"] + box["width"] / 2, box["y"] + box["height"] / 2
 
 
+# A new button ignores the pointer during an animation, which a busy machine could let run out.
+PAUSE_ANIMATIONS = """addEventListener("animationstart", ({ target }) => {
+    if (target.closest("dialog")) target.getAnimations().forEach((each) => each.pause());
+})"""
+
+
 def test_no_double_click_or_held_key_confirms(page: Any, api: Api) -> None:
     api.call("POST", "names:adopt", names=["row:ann"], owners=["ann"], database="eu")
     open_as(page, "*", "name/row:ann")
     changes: list[Any] = []
     page.on("request", lambda request: request.method == "DELETE" and changes.append(request))
+    page.evaluate(PAUSE_ANIMATIONS)
     press(page, "Release…")
     page.get_by_role("checkbox").check()
     button(page, "Continue").focus()
@@ -50,7 +66,6 @@ def test_no_double_click_or_held_key_confirms(page: Any, api: Api) -> None:
     page.keyboard.up("Enter")
 
     # The second tap of a double tap may count as a first one, but it comes at once.
-    release.evaluate("each => each.getAnimations().forEach((animation) => animation.pause())")
     page.mouse.click(*middle_of(release))
     # The second click of a slow double click comes later, but is counted.
     release.evaluate("each => each.getAnimations().forEach((animation) => animation.finish())")
@@ -61,6 +76,27 @@ def test_no_double_click_or_held_key_confirms(page: Any, api: Api) -> None:
     release.click()
     page.get_by_role("dialog").wait_for(state="detached")
     assert api.owner_of("row:ann") is None
+
+
+def test_a_double_click_leaves_the_focus_where_a_new_step_puts_it(page: Any, api: Api) -> None:
+    api.register("plain:twice", "ann")
+    open_as(page, "*", "name/plain:twice")
+    button(page, "Change owner…").dblclick()
+    assert has_focus(page.get_by_label("New owner"))
+    page.keyboard.type("bob")
+    button(page, "Continue").dblclick()
+    assert has_focus(button(page, "Cancel"))
+
+
+def test_a_double_click_works_within_a_step(page: Any, api: Api) -> None:
+    api.register("plain:quick", "ann")
+    open_as(page, "*", "name/plain:quick")
+    press(page, "Rename…")
+    flag = page.get_by_role("checkbox").first
+    flag.dblclick()
+    assert not flag.is_checked()
+    page.get_by_role("dialog").get_by_role("heading").dblclick(position={"x": 10, "y": 10})
+    assert page.evaluate("getSelection().toString()")
 
 
 def test_a_long_confirmation_opens_at_its_beginning(page: Any, api: Api) -> None:

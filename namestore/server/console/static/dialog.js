@@ -124,12 +124,19 @@ export function change({ title, fields = [], prepare, consequences, action, isLo
     dialog.scrollTop = 0;
   }
 
-  // The second click of a double click, or a key that repeats, would hit a step that nobody has read.
-  dialog.addEventListener("click", (event) => {
+  // The second click of a double click would hit a step that the user has not read.
+  // So it presses no button, and does nothing at all in a new step, where it would take the focus.
+  let clickedStep = null;
+  const ignoreSecondClick = (event) => {
     if (event.detail < 2) return;
+    if (clickedStep === dialog.firstChild && !event.target.closest("button")) return;
     event.preventDefault();
     event.stopPropagation();
-  }, { capture: true });
+  };
+  dialog.addEventListener("mousedown", (event) => { if (event.detail === 1) clickedStep = dialog.firstChild; });
+  dialog.addEventListener("mousedown", ignoreSecondClick);
+  dialog.addEventListener("click", ignoreSecondClick, { capture: true });
+  // A key that repeats would do the same.
   dialog.addEventListener("keydown", (event) => {
     const presses = event.key === "Enter" || event.key === " " && event.target.matches("button, [type=checkbox]");
     if (event.repeat && presses) event.preventDefault();
