@@ -51,6 +51,17 @@ def test_only_a_complete_erasure_is_reported_as_one(page: Any, api: Api) -> None
     assert "too old" in report_of_erasing(page, "cem")
 
 
+def test_an_owner_is_not_called_erased_while_its_posts_may_stay(page: Any, api: Api) -> None:
+    for owner in ("23", "gus"):  # the scope of a number is not searched, and a held post stays
+        api.register(f"user:of-{owner}", owner)
+        api.register(f"post:{owner}/a", "p3")
+    api.release("post:23/a", "p3")
+    open_as(page, "*", "names")
+    for owner in ("23", "gus"):
+        report = report_of_erasing(page, owner)
+        assert ("is erased" in report, f"post:{owner}/" in report) == (False, True), report
+
+
 def test_the_confirmation_counts_the_names_that_the_erasure_releases(page: Any, api: Api) -> None:
     for name in ("user:dora", "user:d2", "user:other", "team:dora"):
         api.register(name, "dora")
