@@ -182,6 +182,18 @@ def test_a_list_keeps_its_page_its_position_and_the_focus(page: Any, api: Api) -
     link_to(page, "long:050").wait_for()
 
 
+def test_a_page_that_finishes_loading_leaves_the_address_alone(page: Any) -> None:
+    """Writing to the history then could undo an address that the user has just entered."""
+    waiting: list[Any] = []
+    page.route("**/v1/names?*", lambda route: waiting.append(route))
+    with page.expect_request("**/v1/names?*"):
+        open_as(page, "*", "names")
+    page.evaluate("() => { history.replaceState = () => { window.hasWritten = true; }; }")
+    waiting[0].continue_()
+    page.get_by_role("table").wait_for()
+    assert not page.evaluate("window.hasWritten")
+
+
 # Returns the characters of each element, as they appear from left to right.
 AS_DRAWN = """elements => elements.map((element) => {
     const walker = document.createTreeWalker(element, NodeFilter.SHOW_TEXT), found = [];

@@ -17,17 +17,23 @@ export function notePlace(main) {
   const number = linksTo(main, address).indexOf(document.activeElement);
   if (shownId) places.set(shownId, { top: window.scrollY, address, number });
   shownId = null;
+  // The new page gets its id now. Once it has loaded, this could undo a change of the address.
+  if (!history.state?.id) keep({ id: `${Date.now()}-${Math.random()}` });
 }
 
 // Returns to the noted place, or else goes to the top. Call it once the new page is complete.
+// A notice with the id `read-first` gets the focus, and is scrolled into view.
 export function restorePlace(main) {
-  shownId = history.state?.id ?? `${Date.now()}-${Math.random()}`;
-  keep({ id: shownId });
+  shownId = history.state?.id;
   const { top = 0, address, number } = places.get(shownId) ?? {};
   const link = linksTo(main, address)[number];
   if (link) link.focus({ preventScroll: true });
   else if (document.activeElement === document.body) main.focus({ preventScroll: true });
   window.scrollTo(0, top);
+  const notice = main.querySelector("#read-first");
+  notice?.focus({ preventScroll: true });
+  // Scrolling further could move a button below the notice under the second click of a double click.
+  notice?.scrollIntoView({ block: "nearest" });
 }
 
 function linksTo(main, address) {
