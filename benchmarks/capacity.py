@@ -49,7 +49,7 @@ def _register(store: NameStore, names: list[str]) -> int:
     for attempt in itertools.count(1):
         try:
             return sum(map(bool, store.register_many(names, "owner", request_id=identity)))
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             if attempt == 20:
                 raise
             time.sleep(0.1 * attempt)

@@ -74,7 +74,7 @@ class Stream:
             try:
                 result = names.register(name, owner=owner, request_id=request_id)
                 break
-            except (OutcomeUnknown, Unavailable):
+            except OutcomeUnknown, Unavailable:
                 with self._lock:
                     self.repeated += 1
         if result:

@@ -29,7 +29,7 @@ PACKAGES = (
 def resolve(*requirements: str, options: tuple[str, ...] = ()) -> tuple[str, str]:
     """Returns compatible versions, one per line, or an empty string and the reason."""
     command = [sys.executable, "-m", "uv", "pip", "compile", "--quiet", "--no-header"]
-    command += ["--no-annotate", "--python-version", "3.11", *options]
+    command += ["--no-annotate", "--python-version", "3.14", *options]
     sources = [each for each in requirements if each.endswith(".toml")]
     text = "\n".join(each for each in requirements if each not in sources)
     result = subprocess.run(

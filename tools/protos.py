@@ -16,8 +16,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = Path("namestore/v1")
-# Its code runs on protobuf 5.29 and later, and on grpcio 1.71.2 and later.
-COMPILER = "grpcio-tools==1.71.2"
+# The oldest with a package for Python 3.14. Its code runs on protobuf 6.31.1 and later, and on
+# grpcio 1.75.1 and later.
+COMPILER = "grpcio-tools==1.75.1"
 COMPILER_DIR = Path(sys.prefix) / "protoc"
 
 
@@ -30,10 +31,8 @@ def compiler() -> str:
         # An environment that uv has made from Debian's Python cannot give a new one its own pip.
         venv = (sys.executable, "-m", "venv", "--clear", "--without-pip")
         subprocess.run([*venv, COMPILER_DIR], check=True)
-        # It imports pkg_resources, which later versions of setuptools lack.
-        packages = (COMPILER, "setuptools<81")
         pip = (sys.executable, "-m", "pip", "--python", python)
-        subprocess.run([*pip, "install", "--quiet", *packages], check=True)
+        subprocess.run([*pip, "install", "--quiet", COMPILER], check=True)
         installed.touch()
     return str(python)
 

@@ -39,7 +39,7 @@ def url_parameters(url: str, source: str) -> dict[str, Any]:
         if not _URL.fullmatch(url):
             raise ValueError
         return _DEFAULTS | conninfo_to_dict(url)
-    except (psycopg.Error, ValueError):
+    except psycopg.Error, ValueError:
         raise ConfigError(
             f"{source} does not have the form postgresql://user:password@host:5432/database; in "
             "the password, write %40 for @, %2F for / and %25 for %; after a ?, use only "

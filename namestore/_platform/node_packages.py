@@ -12,10 +12,9 @@ from namestore._platform import server_packages, unix  # noqa: F401
 from namestore.errors import NotInstalled
 
 _NEEDS_OLDER_PYTHON = (
-    "nodes, embedded registries and commands that open their data need Python 3.11 to 3.14, "
-    "because rocksdict has no package for this Python; install 'namestore[server]' with one of "
-    "those versions, or use the container. Clients, fields, agents and namestore.testing do run "
-    "on this Python"
+    "nodes, embedded registries and commands that open their data need Python 3.14, because "
+    "rocksdict has no package for this Python; install 'namestore[server]' with that version, or "
+    "use the container. Clients, fields, agents and namestore.testing do run on this Python"
 )
 
 if find_spec("rocksdict") is None:

@@ -16,7 +16,7 @@ VARIABLES = ("VENV", "DJANGO_VENV", "SCRATCH", "FILE", "TESTS", "ARGS")
 @pytest.mark.skipif(not shutil.which("make"), reason="needs make")
 def test_a_path_comes_from_an_argument_but_not_from_the_environment() -> None:
     # Not the target `test`: even a dry run would run its line with $(MAKE).
-    make = "make", "--dry-run", "clean", "check", "env-newest-django", "mutate", "bench"
+    make = "make", "--dry-run", "clean", "check", "env-oldest-django", "mutate", "bench"
     shell = {"PATH": os.environ["PATH"]} | dict.fromkeys(VARIABLES, "/foreign")
     usual = run_program(*make, cwd=ROOT, env=shell)
     assert (usual.returncode, "/foreign" in usual.stdout) == (0, False)

@@ -112,7 +112,7 @@ class HostsCommand:
 def _parsed(printed: bytes) -> object:
     try:
         return json.loads(printed)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise HostsFailed(
             f"the command printed {printed[:80]!r}, which is not JSON; print messages to standard "
             "error"

@@ -122,7 +122,7 @@ def all_stand_ins() -> list[StandIn]:
         model_path, _, name = str(path).rpartition(".")
         try:
             field = apps.get_model(model_path)._meta.get_field(name)
-        except (LookupError, ValueError, FieldDoesNotExist):
+        except LookupError, ValueError, FieldDoesNotExist:
             field = None
         if not isinstance(field, models.CharField) or isinstance(field, UniqueNameField):
             raise ImproperlyConfigured(

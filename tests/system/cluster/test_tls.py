@@ -137,6 +137,6 @@ def _answer(
                 connection.sendall(hello)
                 while chunk := connection.recv(4096):
                     answer += chunk
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             pass  # an alert, or a reset
     return answer

@@ -54,7 +54,7 @@ class Account:
                 follows=self.open_claims,
                 **options,
             )
-        except (ClaimNotGranted, InvalidName):
+        except ClaimNotGranted, InvalidName:
             return False
         self.present = local_part
         self.open_claims.append(claim_id)

@@ -48,7 +48,7 @@ class Attacker:
         """Sends what the kernel takes."""
         try:
             self.socket.send(data)
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
 
     @property
