@@ -147,6 +147,8 @@ def find_layout(
         footer, last_line = [count, *footer], last_certain_line
     elif count and layout.is_loose:
         _refuse_possible_count(count, layout)
+    elif footer and layout.format == "names":
+        _refuse_unknown_heading(below_remarks(head)[0], footer[0])
     is_ended = is_ended or bool(footer)
     return replace(
         layout,
@@ -187,6 +189,16 @@ def _refuse_possible_count(line: Line, layout: Layout) -> None:
         raise DamagedFile(
             f"{line}, which may be a count of the rows, or a name. Delete it if it is a count, or "
             f"give --format {layout.format} if it is a name."
+        )
+
+
+def _refuse_unknown_heading(first: Line, footer: Line) -> None:
+    """Raises `DamagedFile` if psql has counted fewer rows than the list has lines."""
+    count = _COUNT.fullmatch(footer.text)
+    if count and int(count[1]) < footer.number - first.number:
+        raise DamagedFile(
+            f"{footer}, so the file has a heading above its names, and {first}. Give the heading "
+            "with --name-column."
         )
 
 
@@ -318,8 +330,8 @@ def _with_columns(
 def _no_column_of_names(line: Line) -> DamagedFile:
     return DamagedFile(
         f"cannot tell which column has the names: {line}. If that is the heading, choose a column "
-        "with --name-column. Otherwise begin the file with a heading, such as username or "
-        "username,owner, or give --format names if every line is a name."
+        "with --name-column. If it is a title, delete it. Otherwise begin the file with a heading, "
+        "such as username or username,owner, or give --format names if every line is a name."
     )
 
 
@@ -352,7 +364,10 @@ def json_object(line: str, number: int) -> dict[str, Any]:
     try:
         values = json.loads(line)
     except (ValueError, RecursionError) as error:
-        raise DamagedFile(f"line {number:,} is not JSON: {error}.") from error
+        raise DamagedFile(
+            f"line {number:,} is not JSON: {error}. If each object has several lines, convert the "
+            f"file with jq -c . FILE. {NEW_JQ}"
+        ) from error
     if not isinstance(values, dict):
         raise DamagedFile(f"line {number:,} is not a JSON object.")
     return values
