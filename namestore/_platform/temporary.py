@@ -21,17 +21,19 @@ from namestore._platform.unix import fcntl
 
 
 @contextmanager
-def temporary_folder(prefix: str, parent: Path | None = None) -> Iterator[Path]:
+def temporary_folder(purpose: str, parent: Path | None = None) -> Iterator[Path]:
     """Yields an empty folder that only this user can read, and removes it afterwards.
 
     Args:
-        prefix: How its name begins. Other folders with this prefix are removed, unless in use.
+        purpose: How its name begins. Earlier folders for this purpose are removed, unless in use.
         parent: Where to create it. None: `TMPDIR`.
 
     Raises:
         OSError: It cannot be created.
     """
     parent = parent or Path(tempfile.gettempdir())
+    # The purpose alone would also match an operator's own folder, such as namestore-restore-monday.
+    prefix = f"{purpose}.temporary-"
     for left in parent.glob(f"{glob.escape(prefix)}*"):
         _remove_unless_in_use(left)
     with ExitStack() as stack:

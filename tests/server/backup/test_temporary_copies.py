@@ -53,6 +53,13 @@ async def test_sigterm_removes_the_copy_and_also_that_of_a_killed_attempt(
 
 def test_a_folder_that_is_in_use_stays(tmp_path: Path) -> None:
     """Two registries can be restored on one machine at the same time."""
-    with temporary_folder("copy-", tmp_path) as first, temporary_folder("copy-", tmp_path):
+    with temporary_folder("copy", tmp_path) as first, temporary_folder("copy", tmp_path):
         assert first.exists()
     assert not list(tmp_path.iterdir())
+
+
+def test_an_operator_s_folder_with_a_similar_name_stays(tmp_path: Path) -> None:
+    """It can have the very backup that is being restored."""
+    (backup := tmp_path / "namestore-restore-20261224").mkdir()
+    with temporary_folder("namestore-restore", tmp_path):
+        assert backup.exists()
