@@ -100,8 +100,9 @@ class Layout:
         """Raises `DamagedFile` if the owners may be in an unused column, and `owner` is None."""
         if self.unused and not self.owner and owner is None:
             raise DamagedFile(
-                f"cannot tell which column has the owners: {shown(', '.join(self.unused))}. "
-                "Give its heading with --owner-column, or one --owner for all names."
+                f"line {self.first_line:,}: cannot tell which column has the owners: "
+                f"{shown(', '.join(self.unused))}. Give its heading with --owner-column, or one "
+                "--owner for all names."
             )
 
     def __str__(self) -> str:
@@ -308,12 +309,15 @@ def _with_columns(
     if not names:
         raise _no_column_of_names(line)
     if owner_column and not owners:
-        raise DamagedFile(f"no column is called {owner_column!r}: {shown(', '.join(headings))}.")
+        raise DamagedFile(
+            f"line {line.number:,}: no column is called {owner_column!r}. Give --owner-column one "
+            f"of these: {shown(', '.join(headings))}."
+        )
     for found in (names, owners):
         if len(found) > 1:
             raise DamagedFile(
-                f"{len(found)} columns are called {shown(found[0])!r}, as after a join. Remove or "
-                "rename all but the right one."
+                f"line {line.number:,}: {len(found)} columns are called {shown(found[0])!r}, as "
+                "after a join. Remove or rename all but the right one."
             )
     name, owner = names[0], owners[0] if owners else ""
     unused = tuple(heading for heading in headings if heading and heading not in (name, owner))
