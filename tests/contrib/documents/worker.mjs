@@ -2,16 +2,18 @@
 // With the argument "mongoose", it signs up, renames and deletes through the plugin.
 
 import { createInterface } from "node:readline";
-import { BSON, MongoClient } from "mongodb";
 import { Client, DocumentExists, DocumentMissing, OutcomeUnknown, UniqueNames } from "namestore";
 import { mongodb } from "namestore/mongodb";
 
+const usesMongoose = process.argv[2] === "mongoose";
+// Mongoose can bring another major version of the driver, which refuses the ids of this one.
+const { BSON, MongoClient } = usesMongoose ? (await import("mongoose")).mongo : await import("mongodb");
 const settings = JSON.parse(process.argv.at(-1));
 const { fields } = settings;
 const client = new Client(settings.urls, { timeoutMs: 1000 * settings.timeout_seconds });
 const shared = new MongoClient(settings.mongodb).db().collection(settings.collection);
 const store = mongodb(shared, { key: settings.key });
-const throughPlugin = process.argv[2] === "mongoose" && (await connectMongoose());
+const throughPlugin = usesMongoose && (await connectMongoose());
 const instances = new Map();
 const replies = new Map();
 
