@@ -77,7 +77,7 @@ class Databases:
     def __init__(self, folders: pytest.TempPathFactory, stack: ExitStack) -> None:
         self._folders, self._stack = folders, stack
         self._servers: dict[str, Any] = {}
-        self._in_postgres: list[str] = []
+        self._on_servers: list[tuple[str, str]] = []
         self._shared: dict[tuple[str, str], str] = {}
 
     def server(self, vendor: str) -> Any:
@@ -90,8 +90,8 @@ class Databases:
     def new(self, vendor: str) -> str:
         """Creates an empty database. Returns its URL for SQLAlchemy, with the usual driver."""
         url = self._create(vendor)
-        if vendor == "postgresql":
-            self._in_postgres.append(url.rpartition("/")[2])
+        if vendor != "sqlite":
+            self._on_servers.append((vendor, url.rpartition("/")[2]))
         return url
 
     def shared(self, vendor: str, key: str) -> str:
@@ -104,14 +104,20 @@ class Databases:
 
     @contextmanager
     def dropping(self) -> Iterator[None]:
-        """Drops the PostgreSQL databases that the block creates with `new`.
+        """Drops the databases that the block creates on servers with `new`.
 
-        Each has 300 files. Once they are on a disk, deleting those of all tests can take minutes.
+        On PostgreSQL, each has 300 files. Once they are on a disk, deleting those of all tests can
+        take minutes. On MySQL, reconciling reads the other databases of the server, so one that a
+        test has left with half of its tables would fail later tests.
         """
-        kept = len(self._in_postgres)
+        kept = len(self._on_servers)
         yield
-        while len(self._in_postgres) > kept:
-            self.server("postgresql").execute(f"DROP DATABASE {self._in_postgres.pop()} (FORCE)")
+        while len(self._on_servers) > kept:
+            vendor, name = self._on_servers.pop()
+            if vendor == "postgresql":
+                self.server(vendor).execute(f"DROP DATABASE {name} (FORCE)")
+            else:
+                self.server(vendor).drop_database(name)
 
     def has_writers(self) -> bool:
         """Returns True while a transaction that has written is open on any of the servers."""
