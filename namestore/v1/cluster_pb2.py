@@ -26,7 +26,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1anamestore/v1/cluster.proto\x12\x0cnamestore.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"u\n\x06Member\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x14\n\x0craft_address\x18\x02 \x01(\t\x12\x14\n\x0cgrpc_address\x18\x03 \x01(\t\x12\r\n\x05voter\x18\x04 \x01(\x08\x12\x0f\n\x07replica\x18\x05 \x01(\x08\x12\x0e\n\x06region\x18\x06 \x01(\t\"\xaa\x01\n\nPeerStatus\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x11\n\tconnected\x18\x02 \x01(\x08\x12\x18\n\x0blag_entries\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x18\n\x0bmatch_index\x18\x04 \x01(\x04H\x01\x88\x01\x01\x12\x16\n\tsilent_ms\x18\x05 \x01(\x04H\x02\x88\x01\x01\x42\x0e\n\x0c_lag_entriesB\x0e\n\x0c_match_indexB\x0c\n\n_silent_ms\"\x97\x02\n\nRaftStatus\x12 \n\x04role\x18\x01 \x01(\x0e\x32\x12.namestore.v1.Role\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x03 \x01(\x04\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x12\n\nhas_quorum\x18\x05 \x01(\x08\x12\x32\n\x0elast_heartbeat\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\'\n\x05peers\x18\x07 \x03(\x0b\x32\x18.namestore.v1.PeerStatus\x12%\n\x07members\x18\x08 \x03(\x0b\x32\x14.namestore.v1.Member\x12\x14\n\x0cvacant_seats\x18\t \x03(\t\"\x94\x01\n\x0ePostgresStatus\x12\x0f\n\x07product\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0e\n\x06schema\x18\x03 \x01(\t\x12\x15\n\rround_trip_ms\x18\x04 \x01(\x01\x12\x13\n\x0b\x63onnections\x18\x05 \x01(\r\x12\x11\n\tconnected\x18\x06 \x01(\x08\x12\x11\n\tis_writer\x18\x07 \x01(\x08\"\x0f\n\rStatusRequest\"\xe7\x07\n\x0eStatusResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x02 \x01(\t\x12&\n\x04raft\x18\x31 \x01(\x0b\x32\x18.namestore.v1.RaftStatus\x12.\n\x08postgres\x18\x32 \x01(\x0b\x32\x1c.namestore.v1.PostgresStatus\x12\x11\n\tleader_id\x18\x04 \x01(\t\x12\x1b\n\x13leader_grpc_address\x18\x05 \x01(\t\x12\x10\n\x08revision\x18\t \x01(\x04\x12\x12\n\nname_count\x18\n \x01(\x04\x12\x1d\n\x15response_time_ms_mean\x18\x0b \x01(\x01\x12\x12\n\nerror_rate\x18\x0c \x01(\x01\x12\x0e\n\x06region\x18\r \x01(\t\x12)\n\x06uptime\x18\x0e \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07version\x18\x12 \x01(\t\x12\x10\n\x08warnings\x18\x14 \x03(\t\x12\x10\n\x08watchers\x18\x15 \x01(\r\x12\x13\n\x0bnot_serving\x18\x16 \x01(\x08\x12\x12\n\ncluster_id\x18\x17 \x01(\t\x12\x1c\n\x14replication_delay_ms\x18\x18 \x01(\x01\x12\x0f\n\x07\x64\x61maged\x18\x19 \x01(\x08\x12\x13\n\x0b\x63laim_count\x18\x1e \x01(\x04\x12\x14\n\x0cshared_count\x18! \x01(\x04\x12\x33\n\x10oldest_claim_age\x18\x1f \x01(\x0b\x32\x19.google.protobuf.Duration\x12&\n\x07\x63losure\x18  \x01(\x0b\x32\x15.namestore.v1.Closure\x12\x0c\n\x04\x62usy\x18( \x01(\x01\x12\x12\n\nhas_backup\x18\x33 \x01(\x08\x12-\n\nbackup_age\x18\x34 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x1c\n\x0f\x64isk_free_bytes\x18\x35 \x01(\x04H\x00\x88\x01\x01\x12;\n\x17\x63\x65rtificate_expire_time\x18\x36 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x17\n\x0fpredecessor_ids\x18< \x03(\t\x12\x17\n\x0fhas_erased_data\x18\x46 \x01(\x08\x12(\n\x04time\x18P \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\x0btime_offset\x18Q \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x31\n\rtime_last_set\x18R \x01(\x0b\x32\x1a.google.protobuf.TimestampB\x12\n\x10_disk_free_bytes\"k\n\x07\x43losure\x12\x31\n\rmissing_after\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x1e\n\x16missing_after_revision\x18\x02 \x01(\x04\x12\r\n\x05\x63\x61use\x18\x03 \x01(\t\"\x98\x01\n\x10\x41\x64\x64MemberRequest\x12$\n\x06member\x18\x01 \x01(\x0b\x32\x14.namestore.v1.Member\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x0f\n\x07replica\x18\x03 \x01(\x08\x12\x0f\n\x07promote\x18\x04 \x01(\x08\x12(\n\nif_members\x18\x05 \x03(\x0b\x32\x14.namestore.v1.Member\":\n\x11\x41\x64\x64MemberResponse\x12%\n\x07members\x18\x01 \x03(\x0b\x32\x14.namestore.v1.Member\"\xa9\x01\n\x13RemoveMemberRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x30\n\rif_silent_for\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12(\n\nif_members\x18\x04 \x03(\x0b\x32\x14.namestore.v1.Member\x12\x11\n\tkeep_seat\x18\x05 \x01(\x08\"=\n\x14RemoveMemberResponse\x12%\n\x07members\x18\x01 \x03(\x0b\x32\x14.namestore.v1.Member\",\n\x19TransferLeadershipRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"/\n\x1aTransferLeadershipResponse\x12\x11\n\tleader_id\x18\x01 \x01(\t\"I\n\x12OpenClusterRequest\x12\x15\n\x08revision\x18\x01 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07without\x18\x02 \x03(\tB\x0b\n\t_revision\"\x15\n\x13OpenClusterResponse\"A\n\x0eSetTimeRequest\x12/\n\x0b\x63\x61ller_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\":\n\x0fSetTimeResponse\x12\'\n\x04step\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"\x0f\n\rBackupRequest\"@\n\x0b\x42\x61\x63kupChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x0f\n\x07is_last\x18\x03 \x01(\x08*_\n\x04Role\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x0c\n\x08\x46OLLOWER\x10\x01\x12\r\n\tCANDIDATE\x10\x02\x12\n\n\x06LEADER\x10\x03\x12\x0b\n\x07LEARNER\x10\x04\x12\x0b\n\x07REPLICA\x10\x05\x32\xc6\x04\n\x07\x43luster\x12H\n\x06Status\x12\x1b.namestore.v1.StatusRequest\x1a\x1c.namestore.v1.StatusResponse\"\x03\x90\x02\x01\x12L\n\tAddMember\x12\x1e.namestore.v1.AddMemberRequest\x1a\x1f.namestore.v1.AddMemberResponse\x12U\n\x0cRemoveMember\x12!.namestore.v1.RemoveMemberRequest\x1a\".namestore.v1.RemoveMemberResponse\x12g\n\x12TransferLeadership\x12\'.namestore.v1.TransferLeadershipRequest\x1a(.namestore.v1.TransferLeadershipResponse\x12R\n\x0bOpenCluster\x12 .namestore.v1.OpenClusterRequest\x1a!.namestore.v1.OpenClusterResponse\x12\x46\n\x07SetTime\x12\x1c.namestore.v1.SetTimeRequest\x1a\x1d.namestore.v1.SetTimeResponse\x12G\n\x06\x42\x61\x63kup\x12\x1b.namestore.v1.BackupRequest\x1a\x19.namestore.v1.BackupChunk\"\x03\x90\x02\x01\x30\x01\x42\x1cP\x01Z\x18namestore/v1;namestorev1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1anamestore/v1/cluster.proto\x12\x0cnamestore.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"u\n\x06Member\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x14\n\x0craft_address\x18\x02 \x01(\t\x12\x14\n\x0cgrpc_address\x18\x03 \x01(\t\x12\r\n\x05voter\x18\x04 \x01(\x08\x12\x0f\n\x07replica\x18\x05 \x01(\x08\x12\x0e\n\x06region\x18\x06 \x01(\t\"\xaa\x01\n\nPeerStatus\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x11\n\tconnected\x18\x02 \x01(\x08\x12\x18\n\x0blag_entries\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x18\n\x0bmatch_index\x18\x04 \x01(\x04H\x01\x88\x01\x01\x12\x16\n\tsilent_ms\x18\x05 \x01(\x04H\x02\x88\x01\x01\x42\x0e\n\x0c_lag_entriesB\x0e\n\x0c_match_indexB\x0c\n\n_silent_ms\"\x97\x02\n\nRaftStatus\x12 \n\x04role\x18\x01 \x01(\x0e\x32\x12.namestore.v1.Role\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x03 \x01(\x04\x12\x15\n\rapplied_index\x18\x04 \x01(\x04\x12\x12\n\nhas_quorum\x18\x05 \x01(\x08\x12\x32\n\x0elast_heartbeat\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\'\n\x05peers\x18\x07 \x03(\x0b\x32\x18.namestore.v1.PeerStatus\x12%\n\x07members\x18\x08 \x03(\x0b\x32\x14.namestore.v1.Member\x12\x14\n\x0cvacant_seats\x18\t \x03(\t\"\x94\x01\n\x0ePostgresStatus\x12\x0f\n\x07product\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0e\n\x06schema\x18\x03 \x01(\t\x12\x15\n\rround_trip_ms\x18\x04 \x01(\x01\x12\x13\n\x0b\x63onnections\x18\x05 \x01(\r\x12\x11\n\tconnected\x18\x06 \x01(\x08\x12\x11\n\tis_writer\x18\x07 \x01(\x08\"\x0f\n\rStatusRequest\"\x87\x08\n\x0eStatusResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x14\n\x0c\x63luster_name\x18\x02 \x01(\t\x12&\n\x04raft\x18\x31 \x01(\x0b\x32\x18.namestore.v1.RaftStatus\x12.\n\x08postgres\x18\x32 \x01(\x0b\x32\x1c.namestore.v1.PostgresStatus\x12\x11\n\tleader_id\x18\x04 \x01(\t\x12\x1b\n\x13leader_grpc_address\x18\x05 \x01(\t\x12\x10\n\x08revision\x18\t \x01(\x04\x12\x12\n\nname_count\x18\n \x01(\x04\x12\x1d\n\x15response_time_ms_mean\x18\x0b \x01(\x01\x12\x12\n\nerror_rate\x18\x0c \x01(\x01\x12\x0e\n\x06region\x18\r \x01(\t\x12)\n\x06uptime\x18\x0e \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0f\n\x07version\x18\x12 \x01(\t\x12\x10\n\x08warnings\x18\x14 \x03(\t\x12\x10\n\x08watchers\x18\x15 \x01(\r\x12\x13\n\x0bnot_serving\x18\x16 \x01(\x08\x12\x12\n\ncluster_id\x18\x17 \x01(\t\x12\x1c\n\x14replication_delay_ms\x18\x18 \x01(\x01\x12\x0f\n\x07\x64\x61maged\x18\x19 \x01(\x08\x12\x13\n\x0b\x63laim_count\x18\x1e \x01(\x04\x12\x14\n\x0cshared_count\x18! \x01(\x04\x12\x33\n\x10oldest_claim_age\x18\x1f \x01(\x0b\x32\x19.google.protobuf.Duration\x12&\n\x07\x63losure\x18  \x01(\x0b\x32\x15.namestore.v1.Closure\x12\x0c\n\x04\x62usy\x18( \x01(\x01\x12\x12\n\nhas_backup\x18\x33 \x01(\x08\x12-\n\nbackup_age\x18\x34 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x1c\n\x0f\x64isk_free_bytes\x18\x35 \x01(\x04H\x00\x88\x01\x01\x12;\n\x17\x63\x65rtificate_expire_time\x18\x36 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x17\n\x0fpredecessor_ids\x18< \x03(\t\x12\x17\n\x0fhas_erased_data\x18\x46 \x01(\x08\x12(\n\x04time\x18P \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\x0btime_offset\x18Q \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x31\n\rtime_last_set\x18R \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x13\n\x06\x66ormat\x18Z \x01(\rH\x01\x88\x01\x01\x42\x12\n\x10_disk_free_bytesB\t\n\x07_format\"k\n\x07\x43losure\x12\x31\n\rmissing_after\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x1e\n\x16missing_after_revision\x18\x02 \x01(\x04\x12\r\n\x05\x63\x61use\x18\x03 \x01(\t\"\x98\x01\n\x10\x41\x64\x64MemberRequest\x12$\n\x06member\x18\x01 \x01(\x0b\x32\x14.namestore.v1.Member\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x0f\n\x07replica\x18\x03 \x01(\x08\x12\x0f\n\x07promote\x18\x04 \x01(\x08\x12(\n\nif_members\x18\x05 \x03(\x0b\x32\x14.namestore.v1.Member\":\n\x11\x41\x64\x64MemberResponse\x12%\n\x07members\x18\x01 \x03(\x0b\x32\x14.namestore.v1.Member\"\xa9\x01\n\x13RemoveMemberRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x0c\x12\x30\n\rif_silent_for\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12(\n\nif_members\x18\x04 \x03(\x0b\x32\x14.namestore.v1.Member\x12\x11\n\tkeep_seat\x18\x05 \x01(\x08\"=\n\x14RemoveMemberResponse\x12%\n\x07members\x18\x01 \x03(\x0b\x32\x14.namestore.v1.Member\",\n\x19TransferLeadershipRequest\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"/\n\x1aTransferLeadershipResponse\x12\x11\n\tleader_id\x18\x01 \x01(\t\"I\n\x12OpenClusterRequest\x12\x15\n\x08revision\x18\x01 \x01(\x04H\x00\x88\x01\x01\x12\x0f\n\x07without\x18\x02 \x03(\tB\x0b\n\t_revision\"\x15\n\x13OpenClusterResponse\"A\n\x0eSetTimeRequest\x12/\n\x0b\x63\x61ller_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\":\n\x0fSetTimeResponse\x12\'\n\x04step\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"\x0f\n\rBackupRequest\"@\n\x0b\x42\x61\x63kupChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x0f\n\x07is_last\x18\x03 \x01(\x08*_\n\x04Role\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x0c\n\x08\x46OLLOWER\x10\x01\x12\r\n\tCANDIDATE\x10\x02\x12\n\n\x06LEADER\x10\x03\x12\x0b\n\x07LEARNER\x10\x04\x12\x0b\n\x07REPLICA\x10\x05\x32\xc6\x04\n\x07\x43luster\x12H\n\x06Status\x12\x1b.namestore.v1.StatusRequest\x1a\x1c.namestore.v1.StatusResponse\"\x03\x90\x02\x01\x12L\n\tAddMember\x12\x1e.namestore.v1.AddMemberRequest\x1a\x1f.namestore.v1.AddMemberResponse\x12U\n\x0cRemoveMember\x12!.namestore.v1.RemoveMemberRequest\x1a\".namestore.v1.RemoveMemberResponse\x12g\n\x12TransferLeadership\x12\'.namestore.v1.TransferLeadershipRequest\x1a(.namestore.v1.TransferLeadershipResponse\x12R\n\x0bOpenCluster\x12 .namestore.v1.OpenClusterRequest\x1a!.namestore.v1.OpenClusterResponse\x12\x46\n\x07SetTime\x12\x1c.namestore.v1.SetTimeRequest\x1a\x1d.namestore.v1.SetTimeResponse\x12G\n\x06\x42\x61\x63kup\x12\x1b.namestore.v1.BackupRequest\x1a\x19.namestore.v1.BackupChunk\"\x03\x90\x02\x01\x30\x01\x42\x1cP\x01Z\x18namestore/v1;namestorev1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,8 +38,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CLUSTER'].methods_by_name['Status']._serialized_options = b'\220\002\001'
   _globals['_CLUSTER'].methods_by_name['Backup']._loaded_options = None
   _globals['_CLUSTER'].methods_by_name['Backup']._serialized_options = b'\220\002\001'
-  _globals['_ROLE']._serialized_start=2815
-  _globals['_ROLE']._serialized_end=2910
+  _globals['_ROLE']._serialized_start=2847
+  _globals['_ROLE']._serialized_end=2942
   _globals['_MEMBER']._serialized_start=109
   _globals['_MEMBER']._serialized_end=226
   _globals['_PEERSTATUS']._serialized_start=229
@@ -51,33 +51,33 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STATUSREQUEST']._serialized_start=834
   _globals['_STATUSREQUEST']._serialized_end=849
   _globals['_STATUSRESPONSE']._serialized_start=852
-  _globals['_STATUSRESPONSE']._serialized_end=1851
-  _globals['_CLOSURE']._serialized_start=1853
-  _globals['_CLOSURE']._serialized_end=1960
-  _globals['_ADDMEMBERREQUEST']._serialized_start=1963
-  _globals['_ADDMEMBERREQUEST']._serialized_end=2115
-  _globals['_ADDMEMBERRESPONSE']._serialized_start=2117
-  _globals['_ADDMEMBERRESPONSE']._serialized_end=2175
-  _globals['_REMOVEMEMBERREQUEST']._serialized_start=2178
-  _globals['_REMOVEMEMBERREQUEST']._serialized_end=2347
-  _globals['_REMOVEMEMBERRESPONSE']._serialized_start=2349
-  _globals['_REMOVEMEMBERRESPONSE']._serialized_end=2410
-  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_start=2412
-  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_end=2456
-  _globals['_TRANSFERLEADERSHIPRESPONSE']._serialized_start=2458
-  _globals['_TRANSFERLEADERSHIPRESPONSE']._serialized_end=2505
-  _globals['_OPENCLUSTERREQUEST']._serialized_start=2507
-  _globals['_OPENCLUSTERREQUEST']._serialized_end=2580
-  _globals['_OPENCLUSTERRESPONSE']._serialized_start=2582
-  _globals['_OPENCLUSTERRESPONSE']._serialized_end=2603
-  _globals['_SETTIMEREQUEST']._serialized_start=2605
-  _globals['_SETTIMEREQUEST']._serialized_end=2670
-  _globals['_SETTIMERESPONSE']._serialized_start=2672
-  _globals['_SETTIMERESPONSE']._serialized_end=2730
-  _globals['_BACKUPREQUEST']._serialized_start=2732
-  _globals['_BACKUPREQUEST']._serialized_end=2747
-  _globals['_BACKUPCHUNK']._serialized_start=2749
-  _globals['_BACKUPCHUNK']._serialized_end=2813
-  _globals['_CLUSTER']._serialized_start=2913
-  _globals['_CLUSTER']._serialized_end=3495
+  _globals['_STATUSRESPONSE']._serialized_end=1883
+  _globals['_CLOSURE']._serialized_start=1885
+  _globals['_CLOSURE']._serialized_end=1992
+  _globals['_ADDMEMBERREQUEST']._serialized_start=1995
+  _globals['_ADDMEMBERREQUEST']._serialized_end=2147
+  _globals['_ADDMEMBERRESPONSE']._serialized_start=2149
+  _globals['_ADDMEMBERRESPONSE']._serialized_end=2207
+  _globals['_REMOVEMEMBERREQUEST']._serialized_start=2210
+  _globals['_REMOVEMEMBERREQUEST']._serialized_end=2379
+  _globals['_REMOVEMEMBERRESPONSE']._serialized_start=2381
+  _globals['_REMOVEMEMBERRESPONSE']._serialized_end=2442
+  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_start=2444
+  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_end=2488
+  _globals['_TRANSFERLEADERSHIPRESPONSE']._serialized_start=2490
+  _globals['_TRANSFERLEADERSHIPRESPONSE']._serialized_end=2537
+  _globals['_OPENCLUSTERREQUEST']._serialized_start=2539
+  _globals['_OPENCLUSTERREQUEST']._serialized_end=2612
+  _globals['_OPENCLUSTERRESPONSE']._serialized_start=2614
+  _globals['_OPENCLUSTERRESPONSE']._serialized_end=2635
+  _globals['_SETTIMEREQUEST']._serialized_start=2637
+  _globals['_SETTIMEREQUEST']._serialized_end=2702
+  _globals['_SETTIMERESPONSE']._serialized_start=2704
+  _globals['_SETTIMERESPONSE']._serialized_end=2762
+  _globals['_BACKUPREQUEST']._serialized_start=2764
+  _globals['_BACKUPREQUEST']._serialized_end=2779
+  _globals['_BACKUPCHUNK']._serialized_start=2781
+  _globals['_BACKUPCHUNK']._serialized_end=2845
+  _globals['_CLUSTER']._serialized_start=2945
+  _globals['_CLUSTER']._serialized_end=3527
 # @@protoc_insertion_point(module_scope)

@@ -287,6 +287,7 @@ class StatusResponse(_message.Message):
     TIME_FIELD_NUMBER: _builtins.int
     TIME_OFFSET_FIELD_NUMBER: _builtins.int
     TIME_LAST_SET_FIELD_NUMBER: _builtins.int
+    FORMAT_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_name: _builtins.str
     leader_id: _builtins.str
@@ -332,6 +333,10 @@ class StatusResponse(_message.Message):
     has_erased_data: _builtins.bool
     """Whether this node has applied an erasure, and has not yet removed the data from its files.
     Always false on PostgreSQL, whose files a node does not see.
+    """
+    format: _builtins.int
+    """The format of the log, whose rules decide the commands. On PostgreSQL, the newest that this node
+    knows. Absent: the node has not joined a cluster, or is older than 0.4 and knows only format 1.
     """
     @_builtins.property
     def raft(self) -> Global___RaftStatus:
@@ -417,14 +422,20 @@ class StatusResponse(_message.Message):
         time: _timestamp_pb2.Timestamp | None = ...,
         time_offset: _duration_pb2.Duration | None = ...,
         time_last_set: _timestamp_pb2.Timestamp | None = ...,
+        format: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "disk_free_bytes", b"disk_free_bytes", "oldest_claim_age", b"oldest_claim_age", "postgres", b"postgres", "raft", b"raft", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_format", b"_format", "backup_age", b"backup_age", "certificate_expire_time", b"certificate_expire_time", "closure", b"closure", "disk_free_bytes", b"disk_free_bytes", "format", b"format", "oldest_claim_age", b"oldest_claim_age", "postgres", b"postgres", "raft", b"raft", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "postgres", b"postgres", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "shared_count", b"shared_count", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_format", b"_format", "backup_age", b"backup_age", "busy", b"busy", "certificate_expire_time", b"certificate_expire_time", "claim_count", b"claim_count", "closure", b"closure", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "disk_free_bytes", b"disk_free_bytes", "error_rate", b"error_rate", "format", b"format", "has_backup", b"has_backup", "has_erased_data", b"has_erased_data", "leader_grpc_address", b"leader_grpc_address", "leader_id", b"leader_id", "name_count", b"name_count", "node_id", b"node_id", "not_serving", b"not_serving", "oldest_claim_age", b"oldest_claim_age", "postgres", b"postgres", "predecessor_ids", b"predecessor_ids", "raft", b"raft", "region", b"region", "replication_delay_ms", b"replication_delay_ms", "response_time_ms_mean", b"response_time_ms_mean", "revision", b"revision", "shared_count", b"shared_count", "time", b"time", "time_last_set", b"time_last_set", "time_offset", b"time_offset", "uptime", b"uptime", "version", b"version", "warnings", b"warnings", "watchers", b"watchers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__format: _TypeAlias = _typing.Literal["format"]  # noqa: Y015
+    _WhichOneofArgType__format: _TypeAlias = _typing.Literal["_format", b"_format"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__disk_free_bytes) -> _WhichOneofReturnType__disk_free_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__format) -> _WhichOneofReturnType__format | None: ...
 
 Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
 

@@ -47,9 +47,7 @@ class Membership:
     Attributes:
         cluster_id: A random id chosen by the first leader; empty before there was one.
         format: The version of log entries, commands and messages that the members write. All
-            members can read it. The leader raises it to the version that its release prefers once
-            all members can read that, so a cluster can be upgraded node by node. 0 before there was
-            a leader.
+            members can read it; see `formats`. 0 before there was a leader.
         removed: The ids of former members, oldest first.
         vacant: The ids of former voters whose seats wait for a voter; see `config.seat_of`.
         predecessors: The ids of the clusters that this one replaces, because it was restored or

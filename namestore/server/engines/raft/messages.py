@@ -77,6 +77,7 @@ class Hello(_Message, frozen=True, forbid_unknown_fields=False, tag=1):
         founders: A digest of the members in the configuration; see `bootstrap.founders_in`.
         token_sha256: The hash of the node's token; see `engine.MemberTokens`.
         predecessors: See `membership.Membership`.
+        format_preferred: See `settings.Formats`. 0: the node's release does not send it.
     """
 
     format_min: _Uint
@@ -91,6 +92,12 @@ class Hello(_Message, frozen=True, forbid_unknown_fields=False, tag=1):
     founders: _Hex = ""
     token_sha256: _Hex = ""
     predecessors: Annotated[tuple[_Hex, ...], Meta(max_length=PREDECESSORS_MAX)] = ()
+    format_preferred: _Uint = 0
+
+    @property
+    def limit(self) -> int:
+        """The newest format that the node lets its cluster write; see `formats`."""
+        return self.format_preferred or self.format_max
 
 
 class Rejection(_Message, frozen=True, forbid_unknown_fields=False, tag=2):
