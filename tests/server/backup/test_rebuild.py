@@ -9,11 +9,12 @@ import pytest
 from namestore.errors import ConfigError
 from namestore.server.backup.archive import Moment
 from namestore.server.backup.rebuild import NEWEST, Until, rebuild, verify
-from namestore.server.core.commands import Expire, ExpireItem, SetTime
+from namestore.server.core.commands import ENTRY_VERSION, Expire, ExpireItem, SetTime
 from namestore.server.core.errors import DiskDamaged
 from namestore.server.core.keys import META_KEY, name_key
-from namestore.server.core.values import encode_meta
+from namestore.server.core.values import STATE_FORMAT, encode, encode_meta
 from namestore.server.engines.raft.raft import KIND_MEMBERSHIP, KIND_NOTHING
+from namestore.server.storage.errors import UnknownFormat
 from namestore.server.storage.interfaces import LogEntry
 from tests.server.backup.conftest import ArchivedRegistry
 from tests.support.registry_driver import HOUR_MS, register
@@ -101,7 +102,53 @@ async def test_an_entry_of_an_unknown_kind_is_refused(
     await archived.write_base()
     end = archived.take("user:bob")
     await archived.archive.write_log([archived.entry(2, kind=99)], end)
-    with pytest.raises(DiskDamaged, match="unknown kind 99"):
+    with pytest.raises(UnknownFormat, match=r"newer version .* unknown kind 99"):
+        await rebuilt(archived, NEWEST, tmp_path)
+
+
+async def archive_newer_entry(archived: ArchivedRegistry) -> None:
+    """Archives the state at revision 1, and the entry of revision 2 in the next format."""
+    archived.take("user:ann")
+    await archived.write_base()
+    archived.take("user:bob")
+    archived.log[1] = bytes((ENTRY_VERSION + 1,)) + archived.log[1][1:]
+    await archived.write_log(first=2)
+
+
+async def test_an_entry_of_a_newer_format_is_not_called_damaged(
+    archived: ArchivedRegistry, tmp_path: Path
+) -> None:
+    await archive_newer_entry(archived)
+    with pytest.raises(UnknownFormat, match=r"newer format .* add --until 1$") as restoring:
+        await rebuilt(archived, NEWEST, tmp_path / "newest")
+    with pytest.raises(UnknownFormat, match="newer format") as verifying:
+        await verify(archived.archive, tmp_path / "verified")
+    assert "damaged" not in (restoring.value.message + verifying.value.message).replace(
+        archived.url, ""
+    )
+    assert (await rebuilt(archived, Until(revision=1), tmp_path)).revision == 1
+
+
+async def test_a_state_after_newer_entries_can_be_restored(
+    archived: ArchivedRegistry, tmp_path: Path
+) -> None:
+    """The cluster has returned to this version, and an operator has run `backup create`."""
+    await archive_newer_entry(archived)
+    await archived.write_base()
+    assert (await rebuilt(archived, NEWEST, tmp_path)).revision == 2
+    with pytest.raises(UnknownFormat, match="A restore of that state does not need it"):
+        await verify(archived.archive, tmp_path / "verified")
+
+
+async def test_a_state_of_a_newer_format_is_not_called_damaged(
+    archived: ArchivedRegistry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archived.take("user:ann")
+    with monkeypatch.context() as patch:
+        newer = encode((STATE_FORMAT + 1, {"another": "layout"}))
+        patch.setattr("namestore.server.backup.archive.encode_meta", lambda _: newer)
+        await archived.write_base()
+    with pytest.raises(UnknownFormat, match="upgrade namestore"):
         await rebuilt(archived, NEWEST, tmp_path)
 
 
