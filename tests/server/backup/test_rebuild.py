@@ -106,6 +106,19 @@ async def test_an_entry_of_an_unknown_kind_is_refused(
         await rebuilt(archived, NEWEST, tmp_path)
 
 
+async def test_a_backup_across_a_lowered_format_is_valid(
+    archived: ArchivedRegistry, tmp_path: Path
+) -> None:
+    archived.take("user:ann")
+    await archived.write_base()
+    lowered = archived.meta._replace(applied_index=2, erased_index=2, purge_index=2)
+    entry = LogEntry(bytes((KIND_MEMBERSHIP,)), 2, 1)
+    await archived.archive.write_log([entry], Moment.of(lowered))
+    archived.state.content[META_KEY] = encode_meta(lowered)
+    await archived.write_base()
+    assert (await verify(archived.archive, tmp_path / "verified")).applied_index == 2
+
+
 async def archive_newer_entry(archived: ArchivedRegistry) -> None:
     """Archives the state at revision 1, and the entry of revision 2 in the next format."""
     archived.take("user:ann")
