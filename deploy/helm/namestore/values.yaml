@@ -14,7 +14,8 @@ callers: ""
 # repair themselves, replicas join, and namestore-cli works in the pods.
 tokenSecret: ""
 
-# Further sections of cluster.toml, such as [backup] or [limits].
+# Further sections of cluster.toml, such as [backup], [limits] or [raft]. Add a setting only once
+# all pods run a release that knows it: a pod that restarts reads the new file with its old image.
 settings: ""
 
 # Environment variables, such as credentials for backups. Each has a name, and a value or valueFrom.

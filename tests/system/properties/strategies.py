@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from hypothesis import strategies as st
@@ -446,6 +447,21 @@ asks = st.builds(
     st.sampled_from((None,) * 12 + (0, 1, 2, 5)),
     st.sampled_from(("bytes", "asked", "asked", "id")),
 )
+
+
+def renames(*names: str) -> list[Ask]:
+    """The requests with which the holder of the first name renames it to each of the others."""
+    return [
+        Ask(_rename(Target(old, None, True, "none", "right", False), new, False), None, "")
+        for old, new in pairwise(names)
+    ]
+
+
+def short_holding(name: str, owner: str) -> list[Ask]:
+    """The requests with which an owner registers a name, and releases it."""
+    take = _register([RequestedName(name, b"", owner)], True, Mode.INDEPENDENT)
+    release = _owned(Release, Target(name, None, True, "none", "right", False))
+    return [Ask(take, None, ""), Ask(release, None, "")]
 
 
 def resolve(ask: Ask, past: list[Made], number: int, model: RegistryModel) -> Made:

@@ -16,7 +16,14 @@ import pytest
 from msgspec import inspect
 
 from namestore.policy import HoldBack, Policy
-from namestore.server.core.commands import COLUMNS, Command, Judgement, Restore, encode_command
+from namestore.server.core.commands import (
+    COLUMNS,
+    ENTRY_VERSION,
+    Command,
+    Judgement,
+    Restore,
+    encode_command,
+)
 from namestore.server.core.keys import namespace_key
 from namestore.server.core.values import decode_namespace, encode_policy
 from tests.support.policies import EVERYTHING, NAME
@@ -110,7 +117,7 @@ def apply_any_commands(seed: int) -> None:
     rng, registry = Random(seed), RegistryDriver()
     kinds = [inspect.type_info(kind) for kind in kinds_of(Command)]
     for _ in range(100):
-        entry = []
+        entry, registry.format = [], rng.randint(1, ENTRY_VERSION)
         for kind in rng.choices(kinds, k=rng.randint(1, 6)):
             with suppress(ValueError):  # also `MalformedCommand`: it cannot enter the log
                 command = draw(kind, "", registry, rng)

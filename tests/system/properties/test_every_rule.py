@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from namestore.policy import HoldBack, Policy
 from namestore.server.core.commands import PERMANENT, Confirm, Mode, Reach, Release, RequestedName
 from namestore.server.core.values import StoredEventKind, Verdict
@@ -174,8 +176,10 @@ SCRIPT: tuple[Make | float | int | str | tuple[int, Make], ...] = (
 )
 
 
-def test_every_rule_matches_the_model() -> None:
+@pytest.mark.parametrize("format_", (1, 2))
+def test_every_rule_matches_the_model(format_: int) -> None:
     machine = RegistryMachine()
+    machine.format_changes(format_)
     seen: set[Verdict] = set()
     apply = machine.registry.apply
 
@@ -189,7 +193,7 @@ def test_every_rule_matches_the_model() -> None:
         if isinstance(step, float):
             machine.registry.pass_hours(step)
         elif isinstance(step, str):
-            machine.erase(step, "", [])
+            machine.erase(step, "", [], row_is_gone=True)
         elif isinstance(step, tuple):
             machine.entry([Ask(step[1], -step[0] - 1, "id")])
         elif isinstance(step, int):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Generator
+from functools import partial
 from itertools import chain, combinations
 from typing import Any
 
@@ -132,6 +133,22 @@ class Faults:
         """Drains a random node (SIGTERM)."""
         self._any().drain()
         self.operators.counts["drain"] += 1
+
+    def set_format(self) -> None:
+        """Changes `format_max` on one machine or on all, and restarts them one after another."""
+        rng = self.world.rng
+        hosts = list(self.hosts) if rng.random() < 0.7 else [self._any()]
+        format_max = 1 if all(host.format_max == 2 for host in hosts) else 2
+        self.world.say(f"-- {[host.node_id for host in hosts]} get format_max = {format_max}")
+
+        def restart(host: Any) -> None:
+            if self.world.now < self.until:
+                host.restart(gently=rng.random() < 0.5)
+
+        for host in hosts:
+            if host.format_max != format_max:
+                host.format_max = format_max
+                self.world.after(rng.random(), partial(restart, host))
 
     # -- members and disks ------------------------------------------------------------------
 

@@ -40,7 +40,7 @@ CHANGES = ("grow", "shrink", "replace", "move", "meddle", "replicate")
 DAMAGES = ("rot", "rot_arrival", "empty", "old_copy")
 ENDS = ("drain",)
 # Only for the scenes that name them.
-DIRECTED = ("stall_leader", "lead_twice")
+DIRECTED = ("stall_leader", "lead_twice", "set_format")
 ALL = (*KINDS, *CHANGES, *DAMAGES, *ENDS, *DIRECTED)
 
 
@@ -132,6 +132,7 @@ class Lives:
         signups: Number of applications that reserve and confirm names, and are killed meanwhile.
         closes: Mean seconds until an operator closes the registry to repair it. 0: never.
         staff: Share of the calls that make exceptions, list by owner, or erase an owner.
+        posts: Share of the calls that concern scoped posts, or erase their authors.
     """
 
     callers: int = 0
@@ -145,6 +146,7 @@ class Lives:
     signups: int = 0
     closes: float = 0.0
     staff: float = 0.0
+    posts: float = 0.0
 
     @property
     def any(self) -> bool:
@@ -176,6 +178,8 @@ class Plan:
         wired: Whether the nodes use namestore's own transport over simulated TCP.
         monitors: Number of monitors, which replace lost hosts and scale replicas.
         lies: Probability that their command for hosts fails or lies.
+        format_max: The first `format_max` of the machines.
+        lower_nodes: Number of machines that begin with `format_max = 1` instead.
         every: Mean interval in seconds by kind of fault. Missing kinds never occur.
     """
 
@@ -202,6 +206,8 @@ class Plan:
     wired: bool = False
     monitors: int = 0
     lies: float = 0.0
+    format_max: int = 2
+    lower_nodes: int = 0
     lines: LineFaults = field(default_factory=LineFaults)
     links: LinkFaults = field(default_factory=LinkFaults)
     disk: DiskFaults = field(default_factory=DiskFaults)

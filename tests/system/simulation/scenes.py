@@ -71,7 +71,7 @@ def draw(seed: int, scene: str = "") -> Plan:
         every={kind: mean for kind in KINDS if (mean := _draw_mean(rng, kind))},
     )
     plan = with_whole_callers(with_callers(with_changes(_DIRECTED[scene](plan, rng))))
-    return _with_wires(_with_crowds(_with_refusals(_with_replicas(plan))))
+    return _with_formats(_with_wires(_with_crowds(_with_refusals(_with_replicas(plan)))))
 
 
 def _signing_up(seed: int) -> Plan:
@@ -114,6 +114,22 @@ def _with_replicas(plan: Plan) -> Plan:
         every = {kind: mean * rarer for kind, mean in plan.every.items()}
         disk = plan.disk if rarer == 1 else DiskFaults(cut_short=_CUT_SHORT)
         return replace(plan, monitors=monitors, lies=lies, span=20.0, every=every, disk=disk)
+    return plan
+
+
+def _with_formats(plan: Plan) -> Plan:
+    """Selects the formats of the log. Most plans keep the newest one."""
+    rng = random.Random(f"formats {plan.seed}")
+    kind = rng.choice(["newest"] * 6 + ["old", "unequal", "changing", "changing"])
+    if kind == "old":
+        return replace(plan, format_max=1)
+    if kind == "unequal":
+        return replace(plan, lower_nodes=rng.choice([1, 2]))
+    if kind == "changing":
+        rarer = rng.choice([1, 4, 4])  # the format changes only while all members are connected
+        every = {kind: mean * rarer for kind, mean in plan.every.items()}
+        every["set_format"] = rng.choice([1.5, 3.0])
+        return replace(plan, format_max=rng.choice([1, 2]), every=every)
     return plan
 
 
@@ -391,6 +407,7 @@ def with_whole_callers(plan: Plan) -> Plan:
         signups=rng.choice([0, 0, 0, 4]),
         closes=random.Random(f"closes {plan.seed}").choice([0, 0, 1.0, 4.0]),
         staff=random.Random(f"staff {plan.seed}").choice([0, 0, 0.2]),
+        posts=random.Random(f"posts {plan.seed}").choice([0, 0.3, 0.8]),
     )
     if random.Random(f"spaces {plan.seed}").random() < 0.2:
         lives = replace(lives, spaces=True, capitals=0.3, policy=13)  # that policy allows spaces

@@ -11,6 +11,7 @@ The observer keeps its own records, independent of the code under test. It check
 * a leader's first commit is an entry of its own term (5.4.2);
 * states at the same index are equal, however a node obtained them;
 * messages report only durable data, and reads reflect all entries committed before;
+* the log has the lowest format that the members allow, and no newer command; see `formats`;
 * acknowledged entries stay in a log while the leader's term lasts (5.3);
 * nodes report damage only on damaged disks, and never answer from damaged data;
 * a new process finds all durable entries in its log, and no others except an interrupted write.
@@ -38,6 +39,7 @@ from namestore.server.engines.raft.messages import (
 from namestore.server.engines.raft.raft import KIND_MEMBERSHIP
 from namestore.server.storage.interfaces import LogEntry
 from tests.support.messages import kind_of
+from tests.system.simulation.formats import FormatWatch
 
 
 class Violation(AssertionError):
@@ -55,6 +57,7 @@ class Watch:
         committed_index: Index of the last entry that any node has considered committed.
         trail: Hash of the notable events. Runs with the same seed have the same hash.
         book: History of the memberships.
+        formats: History of the log's format.
         counts: Number of other events by name.
     """
 
@@ -64,6 +67,7 @@ class Watch:
         self.elections = self.messages = self.snapshots = 0
         self.counts: Counter[str] = Counter()
         self.book = Book(())
+        self.formats = FormatWatch()
         self.trail = hashlib.blake2b(digest_size=16)
         self._leaders: dict[int, str] = {}
         # By term and disk: the candidate that it voted for.
@@ -93,6 +97,7 @@ class Watch:
 
     def opened(self, host: Any) -> None:
         """Called after a process has opened its log, before it reads anything else."""
+        self.formats.started(host)
         if host.log.lost:
             raise Violation("durable and found", f"{host.node_id}: {host.log.lost}")
         # The only voter leads before its term is durable. If a crash undoes the term, it may lead
@@ -116,6 +121,7 @@ class Watch:
 
     def died(self, host: Any) -> None:
         """Called after a process died. Its state may have lost the latest changes."""
+        self.formats.died(host)
         self._state[host.node_id] = digest_of(host.state)
 
     def wiped(self, host: Any) -> None:
@@ -243,6 +249,9 @@ class Watch:
         self.book.log_changed(host)
         before = host.log.last_term
         for entry in entries:
+            is_new = (entry.index, entry.term) not in self._entries
+            if is_new and (problem := self.formats.problem_of(host, entry, before)):
+                raise Violation("format", problem)
             mark = (entry.command, before)
             if self._entries.setdefault((entry.index, entry.term), mark) != mark:
                 raise Violation(
