@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import shutil
 import stat
@@ -16,6 +17,7 @@ from namestore.server.config import check_machine, check_node
 from namestore.server.config_file import load
 from namestore.server.engines.raft.transport.tls import load_contexts
 from tests.localcluster.conftest import COMMAND
+from tests.support.failing_paths import failing
 from tests.support.programs import files_that_git_adds
 
 
@@ -46,12 +48,29 @@ def test_an_existing_cluster_is_kept(tmp_path: Path) -> None:
             LocalCluster.create(tmp_path / "c", **{option: wanted})  # type: ignore[arg-type]
 
 
+def test_a_local_cluster_starts_open_but_a_copy_of_its_file_does_not(tmp_path: Path) -> None:
+    """The file lacks the setting, like those of earlier releases."""
+    file = LocalCluster.create(tmp_path / "c", base_port=0).config_path
+    assert "starts_open" not in file.read_text()
+    assert load(file).starts_open
+    assert not load(shutil.copy(file, tmp_path)).starts_open
+    file.write_text(file.read_text().replace("[cluster]", "[cluster]\nstarts_open = false"))
+    assert not load(file).starts_open
+
+
 @pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
 def test_git_adds_no_file_of_a_cluster(tmp_path: Path) -> None:
     """With TLS, they include keys and tokens."""
     LocalCluster.create(tmp_path / "c", base_port=0, tls=True)
     (tmp_path / "app.py").touch()
     assert files_that_git_adds(tmp_path) == ["app.py"]
+
+
+def test_a_configuration_that_cannot_be_examined_is_not_replaced(tmp_path: Path) -> None:
+    first = LocalCluster.create(tmp_path, base_port=0)
+    with failing(errno.EIO, first.config_path), pytest.raises(OSError, match="Input/output"):
+        LocalCluster.create(tmp_path, base_port=0)
+    assert LocalCluster(tmp_path).config == first.config
 
 
 def test_a_directory_with_other_files_is_refused(tmp_path: Path) -> None:

@@ -53,6 +53,7 @@ _MEMORY_PART = 0.5
 _CONFIG = """
 [cluster]
 name = "attacked"
+starts_open = true
 [[nodes]]
 id = "n1"
 grpc = "{address}"
