@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from namestore._platform.disk import sync_descriptor
+from namestore._platform.paths import exists, is_directory
 from namestore.errors import InvariantViolation
 from namestore.server.core.errors import DiskFailed
 from namestore.server.core.values import StateMeta, encode
@@ -199,7 +200,7 @@ class IncomingDirectory:
         manifest = encode((snapshot_id, [tuple(file) for file in files]))
         try:
             # The directory is missing if a process died after it had installed the files.
-            if self._manifest() != manifest or not self.directory.is_dir():
+            if self._manifest() != manifest or not is_directory(self.directory):
                 remove_leftover(self._root)
                 self.directory.mkdir(parents=True)
                 (self._root / _MANIFEST).write_bytes(manifest)
@@ -267,11 +268,11 @@ class IncomingDirectory:
 
     def _manifest(self) -> bytes | None:
         path = self._root / _MANIFEST
-        return path.read_bytes() if path.exists() else None
+        return path.read_bytes() if exists(path) else None
 
     def _size_on_disk(self, file: CheckpointFile) -> int:
         path = self.directory / file.name
-        size = path.stat().st_size if path.exists() else 0
+        size = path.stat().st_size if exists(path) else 0
         if size > file.size:
             path.unlink()
             return 0
