@@ -112,8 +112,9 @@ class ClusterServicer(object):
         Register the missing names first. Has no effect on an open cluster, so retries are safe.
 
         It also opens a cluster without data, which refuses repairs and reads of names, too. The data may
-        have been lost. So call it only on that cluster's first day, after Status has shown no names at
-        any node, and never from a program that runs again by itself.
+        have been lost. So call it only on that cluster's first day, and never from a program that runs
+        again by itself. If another configured node answers that it has names, the cluster stays closed:
+        the error is STALE_FENCE, with that node's address in the metadata `peer`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -51,8 +51,9 @@ class ClusterStub:
     Register the missing names first. Has no effect on an open cluster, so retries are safe.
 
     It also opens a cluster without data, which refuses repairs and reads of names, too. The data may
-    have been lost. So call it only on that cluster's first day, after Status has shown no names at
-    any node, and never from a program that runs again by itself.
+    have been lost. So call it only on that cluster's first day, and never from a program that runs
+    again by itself. If another configured node answers that it has names, the cluster stays closed:
+    the error is STALE_FENCE, with that node's address in the metadata `peer`.
     """
     SetTime: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetTimeRequest, _cluster_pb2.SetTimeResponse]
     """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
@@ -85,8 +86,9 @@ class ClusterAsyncStub(ClusterStub):
     Register the missing names first. Has no effect on an open cluster, so retries are safe.
 
     It also opens a cluster without data, which refuses repairs and reads of names, too. The data may
-    have been lost. So call it only on that cluster's first day, after Status has shown no names at
-    any node, and never from a program that runs again by itself.
+    have been lost. So call it only on that cluster's first day, and never from a program that runs
+    again by itself. If another configured node answers that it has names, the cluster stays closed:
+    the error is STALE_FENCE, with that node's address in the metadata `peer`.
     """
     SetTime: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetTimeRequest, _cluster_pb2.SetTimeResponse]  # type: ignore[assignment]
     """Sets the cluster's time to the clock of the node that receives the call. The cluster's time dates
@@ -146,8 +148,9 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         Register the missing names first. Has no effect on an open cluster, so retries are safe.
 
         It also opens a cluster without data, which refuses repairs and reads of names, too. The data may
-        have been lost. So call it only on that cluster's first day, after Status has shown no names at
-        any node, and never from a program that runs again by itself.
+        have been lost. So call it only on that cluster's first day, and never from a program that runs
+        again by itself. If another configured node answers that it has names, the cluster stays closed:
+        the error is STALE_FENCE, with that node's address in the metadata `peer`.
         """
 
     @_abc_1.abstractmethod

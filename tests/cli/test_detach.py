@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from namestore.errors import BelongsToRow
 from tests.cli.conftest import Run
 from tests.support.observed_store import ObservedStore
 
@@ -49,6 +50,31 @@ def test_it_refuses_beside_a_field_that_still_sweeps(run: Run, store: ObservedSt
     advised = refused.stderr.partition("run: namestore-cli ")[2].split()
     assert run(*advised, "--yes").exit_code == 0
     assert (run(*detach).exit_code, labels(store)) == (0, {"user:ann": [""]})
+
+
+def test_a_program_cannot_detach_a_name_either(store: ObservedStore) -> None:
+    databases = store.names.databases
+    databases.adopt([("user:ann", "1"), ("user:bob", "2")], database="eu", identity="x")
+    databases.report("eu", "x", swept=True)
+    databases.update("user:bob", "2", database="us", moving_from="eu")
+    for name, owner, new_owner in (
+        ("user:ann", "1", None),
+        ("user:ann", "1", "3"),
+        ("user:bob", "2", None),
+    ):
+        with pytest.raises(BelongsToRow, match="eu still sweeps"):
+            databases.update(name, owner, new_owner=new_owner, database="")
+    assert databases.update("user:ann", "1", database="", repair=True).database == ""
+
+
+def test_a_retry_gets_its_first_answer_after_the_sweeps_have_begun(store: ObservedStore) -> None:
+    databases = store.names.databases
+    databases.adopt([("user:ann", "1")], database="eu", identity="x")
+    first = databases.update("user:ann", "1", database="", request_id="detach")
+    databases.update("user:ann", "1", database="eu", identity="x")
+    databases.report("eu", "x", swept=True)
+    assert databases.update("user:ann", "1", database="", request_id="detach") == first
+    assert labels(store) == {"user:ann": ["eu"]}
 
 
 def test_it_asks_first(run: Run, store: ObservedStore, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -61,6 +61,8 @@ PATIENCE_SECONDS = 1.0
 # If recent answers were slow, an attempt waits for a multiple of their time, up to half of the
 # call's timeout. Repeating requests too early would slow down all nodes.
 _PATIENCE_ANSWERS = 3.0
+# Before it opens a cluster, a node waits at least a second for its silent peers.
+_OPENING_PATIENCE_SECONDS = 3.0
 _PERIOD_SECONDS = 5.0
 # Probing three nodes costs more than a sign-up. In a rush, probes are due this much later.
 _BUSY_PROBES_LATER_SECONDS = 50.0
@@ -348,6 +350,8 @@ class Channel:
         patience, slowest = PATIENCE_SECONDS, max(self._slowest, self._slowest_before)
         if slowest * _PATIENCE_ANSWERS > patience:
             patience = max(patience, min(slowest * _PATIENCE_ANSWERS, timeout / 2))
+        if method.name == "OpenCluster":
+            patience = max(patience, _OPENING_PATIENCE_SECONDS)
         if self._is_in_rush():  # at every node, because the others wait for the leader
             patience = max(patience, patience_in_rush(timeout))
         if attempts is not None:

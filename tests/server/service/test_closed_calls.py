@@ -138,6 +138,7 @@ async def test_no_option_lets_a_cluster_without_data_call_a_name_free(
     assert await is_refused(node, "Adopt", dry_run=True)
     assert await is_refused(node, "Adopt", repair=True)
     assert await is_refused(node, "ResetDatabase", dry_run=True)
+    assert await is_refused(node, "PutNamespace", dry_run=True)
     for rpc in ("Check", "Suggest", "Lookup", "LookupMany", "History", "List"):
         assert await is_refused(node, rpc, consistency="STALE")
 
