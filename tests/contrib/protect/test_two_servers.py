@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from namestore import PRESETS, NameStore
+from namestore import PRESETS, NameStore, Policy
 from namestore.localcluster._process import HOST, free_ports
 from namestore.server.config import CallersConfig, TokenConfig, dev_config
 from tests.support.certificates import Authority
@@ -59,6 +59,7 @@ class World:
         self.names = stack.enter_context(
             NameStore(self.endpoint, token="staff", tls=authority.certificate, timeout=60)
         )
+        self.names.put_namespace("users", Policy(profile="exact"))
         self.eu.run(f"CREATE TABLE users {USERS}")
 
     def start_registry(self, *, closed: bool = False) -> None:
