@@ -434,6 +434,39 @@ test("calls wait for the connection, and go on after it has been opened again", 
   assert.equal((await Member.names().find({ username: "ALINA" })).username, "alina");
 });
 
+test("find returns what the query of its own model does, and no write returns more", async () => {
+  const schema = schemaOf(
+    { username: String, password: { type: String, select: false }, token: String, gone: Boolean },
+    undefined,
+    { toJSON: { transform: (_, { token, ...shown }) => shown } },
+  );
+  schema.pre("findOne", function () {
+    this.where({ gone: { $ne: true } });
+  });
+  const Member = await modelOf(schema);
+  const Staff = Member.discriminator(unique("M"), new Schema({}));
+  const [username, renamed, upserted] = [name(), name(), name()];
+  const secrets = { password: "secret", token: "secret" };
+  await Member.create({ username, ...secrets });
+
+  const found = await Member.names().find({ username: username.toUpperCase() });
+  assert.deepEqual(found.toObject(), (await Member.findOne({ username })).toObject());
+  assert.equal(await Staff.names().find({ username }), null);
+  const results = [
+    found,
+    await Member.names().set(found, { username: renamed }),
+    await Member.findOneAndUpdate({ username: renamed }, { username }),
+    await Member.findOneAndUpdate({ username: upserted }, secrets, {
+      upsert: true,
+      returnDocument: "after",
+    }),
+    await Member.findOneAndDelete({ username: upserted }),
+  ];
+  for (const each of results) assert.match(JSON.stringify(each), /^(?!.*(secret|namestore_))\{/);
+  await Member.updateOne({ username }, { gone: true });
+  assert.equal(await Member.names().find({ username }), null);
+});
+
 test("a refused sign-up has an error at each refused path", async () => {
   const Both = await modelOf(schemaOf({ a: String, b: String }, { a: "user", b: "post" }));
   const names = { a: name(), b: name() };
