@@ -263,6 +263,9 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    * Settles the claims that crashed writers have left. It never deletes a document.
    * After a restore, it gives documents their names back. Any number of sweeps can run at once.
    *
+   * If a field was never reconciled, the first sweep after its first name reads all documents, and
+   * registers the old names that the policy allows. That needs the right `list`.
+   *
    * @param options Writers that began less than `graceMs` (10,000) ago are not disturbed.
    * @throws {DocumentsSkipped} It could not handle some documents. All others were swept.
    * @throws {WrongDatabase} This `database` belongs to another collection.

@@ -46,7 +46,7 @@ export class Kinds {
 
   /** Returns whether a document is of another kind than those with names in `field`. */
   async isOther(key: Key, field: NameField): Promise<boolean> {
-    for (const path of await this.#otherPaths(field)) {
+    for (const path of await this.otherPaths(field)) {
       const document = await this.store.read(key, [topOf(path)]);
       if (document && valueAt(document, path)) return true;
     }
@@ -55,7 +55,7 @@ export class Kinds {
 
   /** Returns the field of another kind if the collection has such a document. */
   async findOther(field: NameField): Promise<string | undefined> {
-    for (const path of await this.#otherPaths(field)) {
+    for (const path of await this.otherPaths(field)) {
       for await (const document of this.store.scan([topOf(path)])) {
         if (valueAt(document, path)) return path;
       }
@@ -68,7 +68,7 @@ export class Kinds {
    *
    * It asks MongoDB each time, because a new kind may register its first name during a comparison.
    */
-  async #otherPaths(field: NameField): Promise<string[]> {
+  async otherPaths(field: NameField): Promise<string[]> {
     const stored = await this.store.fields.stored();
     const inNamespace = stored.filter((each) => this.#isIn(field.namespace, each));
     const known = new Set([...stored, ...this.fields].map(({ path }) => path));

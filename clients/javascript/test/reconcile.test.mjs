@@ -95,17 +95,23 @@ test("a protected field of an earlier version keeps its names", async () => {
 });
 
 test("unprotect retires a field until a process with that field sweeps", async () => {
-  const { collection, kind, isCompared } = await site();
+  const { collection, database, kind } = await site();
   const [former, present] = [kind("username"), kind("handle")];
   await former.create({ username: "alice" });
   await collection.updateMany({}, { $set: { handle: "alice" } });
   await present.unprotect();
-  await former.sweep();
+  await former.sweep(); // this first sweep compares the only document
+  await collection.insertOne({ handle: "bob" });
+  async function comparedRows() {
+    const identity = await present.identity();
+    const { namespaces } = await client.databases.report(database, identity, { dryRun: true });
+    return namespaces[0].comparison.rows;
+  }
   await present.reconcile({ fix: true });
-  assert.equal(await isCompared(), false);
+  assert.equal(await comparedRows(), "1");
   await present.unprotect();
   await present.reconcile({ fix: true });
-  assert.equal(await isCompared(), true);
+  assert.equal(await comparedRows(), "2");
 });
 
 test("the stored fields have their released form", async () => {

@@ -52,7 +52,7 @@ class Kinds:
         Call it after listing the names, because a new kind may register its first name at any time.
         """
         found: dict[str, str] = {}
-        for path in await self._other_paths(field):
+        for path in await self.other_paths(field):
             top_field = path.partition(".")[0]
             async for page in self._store.scan([*self._store.key_fields, top_field]):
                 for document in (each for each in page if value_at(each, path)):
@@ -60,7 +60,7 @@ class Kinds:
                         found[self._store.owner_of(document)] = path
         return found
 
-    async def _other_paths(self, field: NameField) -> list[str]:
+    async def other_paths(self, field: NameField) -> list[str]:
         """Returns the other fields that may have names under the label and namespace of `field`."""
         stored = await self._store.stored_fields()
         place = self._label, field.namespace
