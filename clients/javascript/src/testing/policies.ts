@@ -29,6 +29,8 @@ export interface Spelled {
 // A longer text is too long in any form, and normalizing it can take quadratic time.
 const NAME_UNITS_MAX = 33 + 4 * LOCAL_PART_BYTES_MAX;
 const TOO_LONG = "this name is too long";
+// Letters and marks that cannot be seen. Persian and Sinhala are spelled with the two joiners.
+const INVISIBLE = /(?!\p{Join_Control})[\p{DI}\u{13441}\u{13442}]|\u{16fe4}/u;
 
 // `override` passes `start`, but not `pattern`.
 const PRESETS = {
@@ -90,7 +92,7 @@ export function spell(policies: Policies, displayName: string): Spelled {
   const { start, pattern, lengthMax, rule } = PRESETS[policy.preset];
   // Wide characters count twice towards the least length.
   const wide = localPart.length === 2 ? localPart.replace(/[\u2e80-\ud7a3]/g, "$&$&") : localPart;
-  const fits = pattern.test(wide);
+  const fits = pattern.test(wide) && !INVISIBLE.test(localPart);
   const finding = fits && start.test(localPart) ? undefined : rule;
   const limit = [...localPart].length > lengthMax ? details("", lengthMax) : undefined;
   return { name, displayName, finding, limit, canOverride: fits };
