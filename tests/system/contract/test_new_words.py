@@ -9,9 +9,9 @@ from uuid import uuid4
 
 import pytest
 
-from namestore import NameStore
-from namestore.errors import InvalidRequest
-from namestore.policy import policy_from
+from namestore import NameStore, Refusal
+from namestore.errors import InvalidRequest, StaleFence
+from namestore.policy import RESERVED_WORDS_MAX, policy_from
 from tests.support.served_node import registry, served_node
 
 USERNAME, EMAIL, EXACT = {"preset": "username"}, {"preset": "email"}, {"profile": "exact"}
@@ -75,6 +75,63 @@ def test_a_held_name_is_not_reserved_with_its_scope(names: NameStore) -> None:
     assert accepts(names, post, POSTS)
     assert names.register(f"{post}:ann/hello")
     assert not accepts(names, post, POSTS, "ann/hello")
+
+
+@pytest.mark.parametrize(
+    ("fields", "refused", "accepted"),
+    (
+        (USERNAME, ("@acme", "Coca Cola", "https://a.example/puma"), ("*.js", "x", ".htaccess")),
+        (USERNAME | {"characters": "a-z"}, ("c++",), ("log-in", "Nestl\u00e9", "B?t*")),
+        (EXACT | {"scoped": True}, ("ann/hello",), ("/admin", "docs?api", "@acme")),
+        (EMAIL, ("*@a.example, *@b.example",), ("*@a.example", "puma*", "ann@b.example")),
+    ),
+)
+def test_a_new_word_of_a_namespace_in_use_must_match_a_name(
+    names: NameStore, fields: dict[str, Any], refused: tuple[str, ...], accepted: tuple[str, ...]
+) -> None:
+    namespace = new_namespace()
+    assert names.register(f"{namespace}:marta")
+    assert accepts(names, namespace, fields)
+    for word in refused:
+        assert not accepts(names, namespace, fields, word), word
+    assert accepts(names, namespace, fields, *accepted)
+
+
+@pytest.mark.parametrize("expected_version", (None, 0))
+def test_a_namespace_gets_the_words_of_the_group_that_it_joins(
+    names: NameStore, expected_version: int | None
+) -> None:
+    user, org, email = new_namespace(), new_namespace(), new_namespace()
+    group = {"exclusion_group": user}
+    assert accepts(names, user, USERNAME | group, "acme", "puma*", "@me", "*@spam.example")
+    policy, request_id = policy_from(USERNAME | group), uuid4().bytes
+    for _ in range(2):  # the second call is a retry
+        assert names.put_namespace(
+            org, policy, expected_version=expected_version, request_id=request_id
+        )
+    assert names.register(f"{org}:acme", "squatter").refusal is Refusal.RESERVED_WORD
+    joined = names.get_namespace(org)
+    with pytest.raises(StaleFence):
+        names.put_namespace(org, policy, expected_version=0)
+
+    assert accepts(names, user, USERNAME | group, "nike")
+    assert names.put_namespace(org, policy).namespace == joined, "a repeated set-up changes nothing"
+    emptied = names.put_namespace(org, policy, expected_version=joined.policy_version)
+    assert emptied.namespace.policy == policy
+
+    addresses = names.put_namespace(
+        email, policy_from(EMAIL | group), expected_version=expected_version
+    )
+    assert list(addresses.namespace.policy.reserved) == ["*@spam.example"]
+
+
+def test_a_namespace_does_not_join_a_group_without_its_words(names: NameStore) -> None:
+    user, org = new_namespace(), new_namespace()
+    grouped = EXACT | {"exclusion_group": user}
+    assert accepts(names, user, grouped, *(f"w{number}" for number in range(RESERVED_WORDS_MAX)))
+    with pytest.raises(InvalidRequest, match="words of the exclusion group"):
+        accepts(names, org, grouped, "acme")
+    assert names.get_namespace(org).policy is None
 
 
 def test_a_rebuild_sets_its_former_words(tmp_path: Path) -> None:
