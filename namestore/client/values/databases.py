@@ -26,7 +26,8 @@ class Comparison:
         namespace: The namespace.
         revision: `Database.revision` before the comparison read anything.
         rows: The number of rows with a name.
-        matching: The rows whose names are recorded for them at the end.
+        matching: The rows whose names are recorded for them at the end. A skipped row does
+            not count.
         missing: The rows whose names a further repair would register.
         differences: The other differences, which are left to a person.
         without_row: Those of `differences` that are names without a row.
