@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import sys
 from typing import Any
 
 import pytest
 
 from namestore import errors
+from namestore.client.transport.freshness import SeenRevision
 from namestore.client.transport.interfaces import Silence
 from namestore.policy import Policy
 from namestore.v1 import namespaces_pb2 as ns
@@ -114,3 +117,25 @@ async def test_a_cluster_that_was_replaced_behind_a_proxy_is_accepted(scene: Sce
         await scene.names.lookup("user:a", stale=True, min_revision=7)
     assert await scene.names.lookup("user:a", stale=True)
     assert [each.min_revision for each in scene.asked("Lookup")] == [7, 7, 2]
+
+
+def test_a_thread_that_is_interrupted_anywhere_never_lowers_the_seen_revision() -> None:
+    """Without the GIL, another thread can note a higher revision between any two instructions."""
+
+    def after_interruption_at(step: int) -> int | None:
+        seen, steps, tracer = SeenRevision(), itertools.count(), sys.gettrace()
+
+        def trace(frame: Any, *_: Any) -> Any:
+            frame.f_trace_opcodes = True
+            if next(steps) == step:
+                seen.note(9)
+            return trace
+
+        sys.settrace(trace)
+        try:
+            seen.note(5)
+        finally:
+            sys.settrace(tracer)
+        return seen.revision if next(steps) > step else None
+
+    assert set(itertools.takewhile(bool, map(after_interruption_at, itertools.count()))) == {9}

@@ -21,26 +21,35 @@ _log = logging.getLogger("namestore.client")
 class SeenRevision:
     """The highest revision that a client has seen. All its event loops share it.
 
-    It has no lock, which a forked child could inherit while it is held. None is needed: the
-    interpreter does not switch threads between a comparison and an assignment.
+    It has no lock, which a forked child could inherit while it is held. Nor can it compare and
+    then assign: in a free-threaded Python, a lower revision could overwrite a higher one. So it
+    keeps a set, from which a thread removes only revisions below one that it has found there.
     """
 
-    __slots__ = ("_cluster_id", "revision")
+    __slots__ = ("_cluster_id", "_revisions")
 
     def __init__(self) -> None:
-        self.revision = 0
+        self._revisions = {0}
         self._cluster_id = ""
+
+    @property
+    def revision(self) -> int:
+        """The highest revision so far."""
+        return max(self._revisions.copy())  # copying is atomic, but iterating is not
 
     def note(self, revision: int) -> None:
         """Records the revision of an answer."""
-        if revision > self.revision:  # a call of `max` could switch threads
-            self.revision = revision
+        revisions = self._revisions
+        revisions.add(revision)
+        known = revisions.copy()
+        known.remove(max(known))
+        revisions -= known
 
     def note_cluster(self, cluster_id: str) -> None:
         """Records the cluster of a node that serves. Another cluster has its own revisions."""
         if cluster_id:
             if self._cluster_id not in ("", cluster_id):
-                self.revision = 0
+                self._revisions = {0}
             self._cluster_id = cluster_id
 
     def resets(self, failure: Failure) -> bool:
@@ -55,7 +64,7 @@ class SeenRevision:
             return False
         if int(newest) < self.revision:
             _log.warning("revision.reset seen=%d newest=%s", self.revision, newest)
-            self.revision = int(newest)
+            self._revisions = {int(newest)}
         return True
 
 
