@@ -224,3 +224,30 @@ def test_texts_that_mix_directions_look_different(page: Any, api: Api) -> None:
     drawn += page.locator("tbody a").evaluate_all(AS_DRAWN)
     assert len(set(drawn)) == 2 * len(texts)  # a name and an owner each
     assert f"rtl:{arabic[::-1]} 12 {hebrew[::-1]}" in drawn  # it is read from the right
+
+
+def test_a_space_at_the_edge_of_any_part_is_marked(page: Any, api: Api) -> None:
+    word = "\u05e9\u05dc\u05d5\u05dd"
+    open_as(page, "*", "")
+    for held, others in (
+        (f"edge:{word}", [f"edge: {word}"]),
+        (f"edge:{word}/{word}", [f"edge:{word}/ {word}", f"edge:{word} /{word}"]),
+    ):
+        api.register(held, "ann")
+        for other in others:
+            search(page, other)
+            page.locator("h1", has_text=other.replace(" ", "␣")).wait_for()
+            assert link_to(page, held).is_visible()
+
+
+def test_a_message_of_the_node_begins_with_a_capital_letter(page: Any) -> None:
+    open_as(page, "*", "names?begin=User:al")
+    assert not page.get_by_role("main").get_by_role("alert").inner_text()[0].islower()
+    shown = page.evaluate(
+        """async (messages) => {
+            const { sentence } = await import("/console/dom.js");
+            return messages.map((message) => sentence(message)[0]).join("");
+        }""",
+        ["no leader is known", "support lacks the right list", "db1:5432 does not answer"],
+    )
+    assert shown == "Nsd"

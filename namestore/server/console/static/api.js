@@ -3,6 +3,8 @@
 // Invariant: nothing is sent to other hosts, and only this tab keeps the token.
 
 const TOKEN = "namestore.token";
+// Set while the node accepts this tab without a token.
+const NEEDS_NO_TOKEN = "namestore.needs-no-token";
 const RETRY_MS = 1000;
 // Nodes answer within 5 s (`request_timeout_ms`), and an idle feed sends its position every 15 s.
 const ANSWER_MS = 6000, SILENCE_MS = 35_000;
@@ -32,6 +34,10 @@ export function hasToken() {
   return sessionStorage.getItem(TOKEN) !== null;
 }
 
+export function needsToken() {
+  return sessionStorage.getItem(NEEDS_NO_TOKEN) === null;
+}
+
 // Finds out who is signed in. Without a token, this works if callers may be anonymous.
 // A new token is kept only once the node has accepted it.
 export async function signIn(token) {
@@ -41,10 +47,11 @@ export async function signIn(token) {
     const response = await send("console/session", { headers: headers(given), signal: within(ANSWER_MS) });
     session = await received(response.json());
   } catch (error) {
-    if (isTurnedAway(error)) sessionStorage.removeItem(TOKEN);
+    if (isTurnedAway(error)) sessionStorage.removeItem(token || hasToken() ? TOKEN : NEEDS_NO_TOKEN);
     throw error;
   }
   if (token) sessionStorage.setItem(TOKEN, token);
+  if (!hasToken()) sessionStorage.setItem(NEEDS_NO_TOKEN, "true");
   return session;
 }
 
@@ -137,8 +144,9 @@ export function nameAt(name) {
 // Follows changes since a revision until the signal aborts, and reconnects if necessary. Hidden tabs
 // pause, because browsers open only six connections to a node. `take` receives the data of each event
 // as JSON text, because most of the thousands per second are never parsed. `state` receives a Problem
-// while the feed is interrupted, and null while it runs. If the feed cannot continue without a gap,
-// it ends, and returns true.
+// while the feed is interrupted, and null while it runs. If the token lacks the right, `state` also
+// receives a function that resumes the feed: the node would log each retry as a refused call. If the
+// feed cannot continue without a gap, it ends, and returns true.
 export async function follow(prefix, revision, take, state, signal) {
   const query = new URLSearchParams({ prefix, from_revision: revision });
   let lastId = "";
@@ -147,7 +155,7 @@ export async function follow(prefix, revision, take, state, signal) {
     const silent = new AbortController();
     document.addEventListener("visibilitychange", () => silent.abort(), { once: true, signal: silent.signal });
     const wait = () => setTimeout(() => silent.abort(new Problem({ detail: "The node no longer answers." })), SILENCE_MS);
-    let waiting = wait();
+    let waiting = wait(), resumed = null;
     try {
       const response = await send(`v1/events?${query}`, {
         headers: headers(lastId && { "Last-Event-ID": lastId }), signal: AbortSignal.any([signal, silent.signal]),
@@ -173,13 +181,13 @@ export async function follow(prefix, revision, take, state, signal) {
         continue;
       }
       if (error.reason === "REVISION_COMPACTED") return true;
-      if (!document.hidden) state(error);
-      if (error.status === 403) return;
+      if (error.status === 403) resumed = new Promise((resume) => state(error, resume));
+      else if (!document.hidden) state(error);
     } finally {
       clearTimeout(waiting);
       silent.abort();
     }
-    await new Promise((done) => setTimeout(done, RETRY_MS));
+    await (resumed ?? new Promise((done) => setTimeout(done, RETRY_MS)));
   }
 }
 

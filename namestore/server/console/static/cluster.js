@@ -1,7 +1,7 @@
 // The state of the cluster: whether it accepts names, how many nodes may fail, and its warnings.
 
 import { ask, may } from "./api.js";
-import { announce, count, decimal, duration, h, number, sentence, table, text, update } from "./dom.js";
+import { announce, count, decimal, duration, h, number, readable, sentence, table, text, time, update } from "./dom.js";
 
 const EVERY_MS = 2000;
 // Time between the first two requests, because a rate needs two.
@@ -127,10 +127,10 @@ function judge({ nodes, leaderId, hasQuorum, postgres, revision }) {
 }
 
 function judgeClosed({ missingAfter, missingAfterRevision, closedBecause }, revision) {
-  const lack = missingAfterRevision ? `the changes after ${new Date(missingAfter).toLocaleString()}` : "any name";
+  const lack = missingAfterRevision ? ["the changes after ", time(missingAfter)] : "any name";
   const more = revision === 0
     ? "It has no data. On its first day, run namestore-cli cluster open. If it has had names, bring its data back or restore a backup instead."
-    : `It is closed because ${closedBecause}, and may lack ${lack}. Names cannot be registered until an operator opens it.`;
+    : [`It is closed because ${closedBecause}, and may lack `, lack, ". Names cannot be registered until an operator opens it."];
   return { level: "bad", title: "The cluster is closed", more };
 }
 
@@ -140,7 +140,7 @@ function parts(cluster, verdict) {
   return [
     h("h1", { class: `verdict ${verdict.level}` }, verdict.title),
     h("p", { class: "lead" }, verdict.more),
-    cluster.versionDifference && h("p", { class: "note" }, sentence(cluster.versionDifference)),
+    cluster.versionDifference && h("p", { class: "note" }, sentence(cluster.versionDifference, cluster.nodes.map((node) => node.nodeId))),
     warnings(cluster.nodes),
     h("dl", { class: "figures" },
       figure("Names", number(cluster.nameCount)),
@@ -153,13 +153,13 @@ function parts(cluster, verdict) {
     h("h2", null, cluster.postgres ? "PostgreSQL" : "Nodes"),
     cluster.postgres ? table("PostgreSQL", POSTGRES_COLUMNS, [postgresRow(cluster)]) : table("Nodes", COLUMNS, cluster.nodes.map(row)),
     h("p", { class: "hint" }, !cluster.postgres && "A node's stale reads can be as old as its delay, plus half a second. ",
-      "Response times and failed calls cover the last minute. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
+      "Response times and failed calls cover the last minute. Reads that a closed cluster refuses do not count as failed. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
   ];
 }
 
 // Shows each finding once. Its remedy follows the first semicolon, and appears once for all findings.
 function warnings(nodes) {
-  const remedies = new Map();
+  const remedies = new Map(), nodeIds = nodes.map((node) => node.nodeId);
   for (const node of nodes) {
     for (const warning of node.warnings) {
       const [finding, ...rest] = warning.split("; "), remedy = rest.join("; ");
@@ -171,8 +171,8 @@ function warnings(nodes) {
   return remedies.size > 0 && h("section", { class: "warnings", "aria-labelledby": "warnings" },
     h("h2", { id: "warnings" }, count(remedies.size, "warning")),
     h("ul", null, [...remedies.values()].map(({ remedy, findings }) => h("li", null,
-      [...findings].map(([finding, ids]) => h("div", null, !ids.every((id) => finding.split(" ").includes(id)) && [h("strong", null, ids.join(", ")), ": "], finding)),
-      remedy && h("div", { class: "hint" }, remedy)))));
+      [...findings].map(([finding, ids]) => h("div", null, !ids.every((id) => finding.split(" ").includes(id)) && [h("strong", null, ids.join(", ")), ": "], readable(finding, nodeIds))),
+      remedy && h("div", { class: "hint" }, readable(remedy, nodeIds))))));
 }
 
 // Returns the node with the least value, among those that have one.

@@ -21,7 +21,7 @@ const DECIDED = [400, 404, 409];
 // fields: The values to enter first: [{name, label, value, hint, optional, isFlag, isList, check}].
 //   Each name is that of the API, so that errors can use the label instead. `check` returns what is
 //   wrong with a text, or "".
-// prepare: Asks the node for what the confirmation needs, given a signal.
+// prepare: Asks the node for what the confirmation needs, given a signal and the values.
 // consequences: Returns what will happen, as an array of sentences or elements, given the values
 //   and the result of `prepare`, which is undefined after an error.
 // action: The text of the last button.
@@ -60,7 +60,7 @@ export function change({ title, fields = [], prepare, consequences, action, isLo
   async function confirm(values) {
     if (!prepare) return showConfirmation(values);
     showMessage(h("p", { role: "status" }, "Asking the node…"), "Cancel");
-    showConfirmation(values, await prepare(closing.signal).catch(() => undefined));
+    showConfirmation(values, await prepare(closing.signal, values).catch(() => undefined));
   }
 
   function showConfirmation(values, prepared) {

@@ -9,6 +9,10 @@ const SVG = "http://www.w3.org/2000/svg";
 const SVG_TAGS = new Set(["svg", "path", "line", "title"]);
 // Stands for a sign while a text gets its directions. In a caller's text, it becomes a sign itself.
 const SIGN = "\ufffc";
+// A plain word, unless one of the verbs follows with which the node refuses a token.
+const FIRST_WORD = /^[a-z]+(?=,? (?!lacks |may |has no ))/;
+// A text in quotes comes from a user, and stays as it is.
+const QUOTED_OR_TIME = /(?<!\w)'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|(?<= )(\d{4}-[01]\d-[0-3]\dT[0-2]\d:[0-5]\d:[0-5]\d(?:\.\d+)?Z)/g;
 
 // Creates an element. `on…` attributes are listeners. Null, false and undefined are left out.
 export function h(tag, attributes, ...children) {
@@ -88,12 +92,17 @@ export function text(value) {
   return h("bdi", null, draw(directed(all.map((piece) => piece.isSign ? SIGN : piece.text).join(""))));
 }
 
-// Turns a message of the node into a sentence. A message can begin with an address or the name of
-// a token, so only these words get a capital letter.
-export function sentence(message) {
-  const capitalized = message.replace(/^(the|this|these|there|another|too|a name|a row) (?!lacks|may not|has no)/, (start) => start[0].toUpperCase() + start.slice(1));
+// Gives a message of the node a capital letter, and its times the form that the console uses. An
+// address, a command or the name of a token keeps its case, and so does one of `names`.
+export function readable(message, names = []) {
+  const dated = message.replace(QUOTED_OR_TIME, (found, iso) => Date.parse(iso) ? day.format(new Date(iso)) : found);
+  return dated.replace(FIRST_WORD, (word) => names.includes(word) ? word : word[0].toUpperCase() + word.slice(1));
+}
+
+// Turns a message of the node into a sentence.
+export function sentence(message, names = []) {
   // Without quotes, "the right claim" reads like the opposite of a wrong claim.
-  const quoted = capitalized.replace(/^([^'"]* lacks the right) (?!for )([a-z]+)/, "$1 “$2”");
+  const quoted = readable(message, names).replace(/^([^'"]* lacks the right) (?!for )([a-z]+)/, "$1 “$2”");
   return quoted + (/[.!?]$/.test(message) ? "" : ".");
 }
 

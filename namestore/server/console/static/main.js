@@ -1,13 +1,13 @@
 // The frame of the page: sign-in, navigation according to the user's rights, and the current view.
 
-import { hasToken, isTurnedAway, may, onSignedOut, signIn, signOut } from "./api.js";
+import { hasToken, isTurnedAway, may, needsToken, onSignedOut, signIn, signOut } from "./api.js";
 import { announce, h, sentence, text } from "./dom.js";
 import { showChanges } from "./changes.js";
 import { showCluster } from "./cluster.js";
 import { showDatabases } from "./databases.js";
 import { showNames } from "./name-list.js";
 import { showName, showSearch } from "./names.js";
-import { notePlace, restorePlace } from "./place.js";
+import { mayLeave, notePlace, restorePlace } from "./place.js";
 import { showPolicies, showPolicy } from "./policies.js";
 import { askWho, tokenFromProvider } from "./sign-in.js";
 import { followStatus, onStatus } from "./status.js";
@@ -97,18 +97,18 @@ async function enter(token) {
   document.getElementById("search").hidden = !may("check") && !may("read") && !may("register");
   document.getElementById("account").replaceChildren(...(session.caller ? [
     h("span", { title: "You are signed in as" }, text(session.caller)),
-    h("button", { type: "button", class: "quiet", onclick: () => leave("", !hasToken()) }, hasToken() ? "Sign out" : "Sign in"),
+    h("button", { type: "button", class: "quiet", onclick: () => mayLeave() && leave("") }, hasToken() ? "Sign out" : "Sign in"),
   ] : []));
   await show();
 }
 
-function leave(message, mayReturn = false) {
+function leave(message) {
   signOut();
   leaving.abort();
   document.querySelector("dialog")?.close();
   header.hidden = true;
   closed.hidden = true;
-  return askWho(main, enter, message, mayReturn);
+  return askWho(main, enter, message, !needsToken());
 }
 
 // -- the frame ------------------------------------------------------------------------------------
@@ -138,8 +138,12 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
-window.addEventListener("hashchange", () => {
+window.addEventListener("hashchange", (event) => {
   if (header.hidden) return;
+  if (!mayLeave()) {
+    history.pushState(null, "", event.oldURL);  // this event cannot be cancelled
+    return;
+  }
   document.querySelector("dialog")?.close();
   show().then(() => announce(document.title));
 });

@@ -1,8 +1,8 @@
 // The page Names: the names with a prefix or an owner, page by page.
 
 import { ask, may } from "./api.js";
-import { h, link, number, sentence, table, text, time } from "./dom.js";
-import { eraseButtons } from "./erasure.js";
+import { count, h, link, number, sentence, table, text, time } from "./dom.js";
+import { eraseButtons, sharedNames } from "./erasure.js";
 import { missingRight } from "./messages.js";
 import { ownerLink } from "./names.js";
 import { keep } from "./place.js";
@@ -41,8 +41,29 @@ export async function showNames(place, begin, owner, signal) {
   if (owner) form.after(eraseButtons(owner, begin.split(":")[0]));
   // Without any part, the node decides: a policy may fold the prefix into one that is allowed.
   const prefixes = parts.length ? parts : [begin];
-  const nothing = begin || owner || isPartial ? "No names match." : "There are no names yet.";
+  let nothing = begin || isPartial ? "No names match." : "There are no names yet.";
+  if (owner) nothing = "This owner is not the holder of any such name.";
   await showPages(list, (start) => readPage(prefixes, owner, start, signal), nothing);
+  // The page does not wait for this, because a site can have many shared names.
+  if (owner) void showShared(list, owner, prefixes, signal);
+}
+
+// Shows below the list the names that an owner shares with their holder.
+async function showShared(list, owner, prefixes, signal) {
+  const note = h("p", { class: "note", role: "status" }, "Looking for shared names…");
+  list.after(note);
+  try {
+    const names = await sharedNames(owner, prefixes, signal);
+    if (!names.length) return note.remove();
+    note.replaceChildren(
+      `This owner shares ${count(names.length, "name")} that another owner holds`,
+      names.length > PAGE_SIZE ? ", such as " : ": ",
+      h("span", null, listed(names.slice(0, PAGE_SIZE).map(link))),
+    );
+  } catch (error) {
+    const omitted = "The list omits any names that this owner shares with their holder.";
+    note.replaceChildren(`${omitted} ${sentence(error.message)}`);
+  }
 }
 
 function addressOf(begin, owner) {

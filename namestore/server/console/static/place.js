@@ -1,8 +1,10 @@
 // Keeps the reader's place on a page, so that going back returns to the link that was followed.
+// It also asks before the reader leaves edits behind.
 
 // By the id of an entry in the browser's history: {top, address, number}.
 const places = new Map();
 let shownId = null;
+let hasEdits = () => false;
 
 history.scrollRestoration = "manual"; // the browser would scroll before the page has its data
 
@@ -34,6 +36,18 @@ export function restorePlace(main) {
   notice?.focus({ preventScroll: true });
   // Scrolling further could move a button below the notice under the second click of a double click.
   notice?.scrollIntoView({ block: "nearest" });
+}
+
+// Protects the edits on a page, until the signal aborts. `isEdited` returns whether there are any.
+export function guardEdits(isEdited, signal) {
+  hasEdits = () => !signal.aborted && isEdited();
+  const warn = (event) => hasEdits() && event.preventDefault();
+  window.addEventListener("beforeunload", warn, { signal });
+}
+
+// Returns whether the present page may be replaced. If it has edits, the user decides.
+export function mayLeave() {
+  return !hasEdits() || window.confirm("Your edits are not applied yet. Leave, and lose them?");
 }
 
 function linksTo(main, address) {

@@ -11,7 +11,7 @@ const UNDER_WAY = "namestore.signing-in";
 const PROVIDER_S = 5;
 
 // Shows the ways to sign in. `enter` receives a token and shows the console. `mayReturn`: the user
-// had the console without a token.
+// can have the console without a token.
 export async function askWho(place, enter, message, mayReturn) {
   document.title = "Sign in – namestore";
   const problem = h("p", { class: "problem", role: "alert" }, message && sentence(message));
@@ -36,7 +36,7 @@ export async function askWho(place, enter, message, mayReturn) {
     h("form", { onsubmit: submitted },
       h("label", { for: "token" }, "Token"), token,
       h("p", { class: "hint" }, "This tab forgets it when you close it."), problem,
-      h("div", { class: "buttons" }, button, mayReturn && h("button", { type: "button", onclick: () => location.reload() }, "Cancel"))),
+      h("div", { class: "buttons" }, button, mayReturn && h("button", { type: "button", onclick: () => location.reload() }, "Continue without a token"))),
     others));
   token.focus();
   await showProviders(others);

@@ -5,8 +5,9 @@
 
 // Invisible characters, and those of the signs themselves, so that no name can imitate a sign.
 const UNSEEN = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffc␣⟨⟩]/gu;
-// A single space between two words can be seen.
-const STRAY_SPACE = /^ | $| (?= )|(?<= ) /g;
+// A single space between two words can be seen. One at the edge of a part cannot: a right-to-left
+// part shows its first space at its far end. Colons and slashes divide the parts.
+const STRAY_SPACE = /(?<=^|[ :/]) | (?=$|[ :/])/g;
 const WORD = /[\p{L}\p{M}]+/gu;
 const LATIN = /\p{Script=Latin}/u;
 const LIKE_LATIN = /[\p{Script=Cyrillic}\p{Script=Greek}]/gu;

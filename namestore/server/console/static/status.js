@@ -20,11 +20,20 @@ export function onStatus(listener, signal) {
   statuses.addEventListener("status", (event) => listener(event.detail), { signal });
 }
 
+// Calls a listener with the error of each further request for the status that fails.
+export function onNoStatus(listener, signal) {
+  statuses.addEventListener("failure", (event) => listener(event.detail), { signal });
+}
+
 // Asks for the status again and again, until the signal aborts.
 export async function followStatus(signal) {
   while (!signal.aborted) {
-    // The notice stays as it is if the node does not answer. The page reports its own requests.
-    if (!document.hidden) await askStatus(signal).catch(() => {});
+    try {
+      if (!document.hidden) await askStatus(signal);
+    } catch (error) {
+      // The notice stays as it is.
+      if (!signal.aborted) statuses.dispatchEvent(new CustomEvent("failure", { detail: error }));
+    }
     await new Promise((done) => setTimeout(done, EVERY_MS));
   }
 }
