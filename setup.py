@@ -1,7 +1,5 @@
 """What pyproject.toml cannot say: the .proto files in the wheel, and a README for the index."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import tomllib

@@ -1,7 +1,5 @@
 """What the benchmarks with millions of names share: options, the import, and the report."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import multiprocessing

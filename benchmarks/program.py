@@ -1,7 +1,5 @@
 """What the programs that start their own servers share: the folder, the warnings and the end."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

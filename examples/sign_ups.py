@@ -3,8 +3,6 @@
 Retries always use the same request id, so a recorded grant is what a user would have been told.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 Every run of pytest imports this module. Therefore, the fixture imports the registry only when used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

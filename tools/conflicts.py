@@ -6,8 +6,6 @@ Checks the newest version of each package, and the newest one of a year ago. A c
 that can be installed, but not together with namestore. Downloads metadata only.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

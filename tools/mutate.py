@@ -11,8 +11,6 @@ exists only in the memory of a process that runs tests, so no file changes.
    If the line has already run during an import, the mutant needs a new process, which is slower.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import ctypes

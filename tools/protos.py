@@ -6,8 +6,6 @@ Generated code needs a protobuf that is at least as new as protoc. To support ol
 protobuf, this tool installs an old protoc, in a virtual environment of its own.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -6,8 +6,6 @@
 To add a language, copy django.pot to LANGUAGE/LC_MESSAGES/django.po, translate it, and write.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`namestore-cli`, with its usual output."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator, Sequence

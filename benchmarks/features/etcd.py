@@ -3,8 +3,6 @@
 A name is a key, and its owner the value. etcd has no policy, history or erasure.
 """
 
-from __future__ import annotations
-
 import builtins
 import csv
 import json

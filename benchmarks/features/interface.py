@@ -1,7 +1,5 @@
 """What the benchmark needs from each way of calling a system."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Plain gRPC and HTTP, as the clients of other languages use them. Both send the same requests."""
 
-from __future__ import annotations
-
 import base64
 import builtins
 import json

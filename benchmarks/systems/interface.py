@@ -4,8 +4,6 @@ A sign-up has two writes: `claim` takes the name, and `settle` confirms it. A ca
 `BenchmarkError` if its answer is wrong, so a system cannot be fast by failing.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from benchmarks.processes import BenchmarkError

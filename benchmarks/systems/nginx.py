@@ -1,7 +1,5 @@
 """Runs nginx with the configuration in deploy/nginx, in front of nodes on this machine."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from collections.abc import Iterator, Sequence

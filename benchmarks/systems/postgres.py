@@ -1,7 +1,5 @@
 """A table with a primary key in PostgreSQL, with a synchronous standby, called by psycopg."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

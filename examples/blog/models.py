@@ -1,7 +1,5 @@
 """The tables of one instance. Their unique indexes hold only within this database."""
 
-from __future__ import annotations
-
 from uuid import UUID, uuid4
 
 from sqlalchemy import ForeignKey, String

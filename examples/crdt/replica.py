@@ -1,7 +1,5 @@
 """One replica of the site's data: a pycrdt document that is saved in a file."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

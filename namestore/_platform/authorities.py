@@ -4,8 +4,6 @@ gRPC verifies callers with its own library, and Python's `ssl` verifies all othe
 rules differed, a cluster could look healthy until a node calls the others for a repair.
 """
 
-from __future__ import annotations
-
 import ssl
 
 

@@ -7,8 +7,6 @@ writes a draft, syncs its content, renames it, and then syncs the folder, which 
 Files are bytes here, so a line ends with LF on every system: Linux reads what Windows has written.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

@@ -1,7 +1,5 @@
 """The settings of Python's garbage collector for namestore's own programs."""
 
-from __future__ import annotations
-
 import gc
 
 _THRESHOLDS = (20_000, 20, 100)

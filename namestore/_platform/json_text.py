@@ -4,8 +4,6 @@ Python reads tens of thousands of levels. An error message that shows such a val
 time, during which no other thread runs. One request of 1 MB could freeze a node for seconds.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The URLs of PostgreSQL, for nodes and agents. Invariant: no message contains any part of one."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

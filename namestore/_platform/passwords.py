@@ -1,7 +1,5 @@
 """Keeps passwords out of errors that repeat what a user has given."""
 
-from __future__ import annotations
-
 import re
 
 # Up to the last @, because a password can contain an unescaped one.

@@ -6,8 +6,6 @@ service that waits for a database or a node gets only a few seconds to finish it
 This module imports little, because the commands use it before they import anything else.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -5,8 +5,6 @@ kill cannot, so the next process that wants such a folder does. Each process loc
 which tells it from one that was left.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import shutil

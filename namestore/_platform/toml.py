@@ -1,7 +1,5 @@
 """Parses the TOML that people write, and quickly refuses what would overwhelm the parser."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from contextlib import suppress

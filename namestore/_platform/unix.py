@@ -4,8 +4,6 @@ Modules that need Unix import this one, so that the error contains the remedy. O
 imports `fcntl` and `resource` directly.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from namestore.errors import NotInstalled

@@ -3,8 +3,6 @@
 pip enforces the bounds of an extra only if the application asks for that extra.
 """
 
-from __future__ import annotations
-
 import re
 
 from namestore.errors import NotInstalled

@@ -1,7 +1,5 @@
 """Columns: messages for many calls have one list for each field, with one value for each call."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, TypeVar
 

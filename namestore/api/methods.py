@@ -4,8 +4,6 @@ Most properties come from the protos. The others are in the sets below. The righ
 are in `server/access/rights.py`, and its HTTP path is in `server/http/operations.py`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import MutableSequence
 from dataclasses import dataclass

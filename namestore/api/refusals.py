@@ -5,8 +5,6 @@ The clients, the command line, HTTP and the console all take their texts from he
 Invariant: a message names neither the holder nor any other registered name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Self

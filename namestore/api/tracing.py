@@ -5,8 +5,6 @@ application or node that creates spans has already imported it. Without the libr
 one dictionary lookup.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterable, Mapping

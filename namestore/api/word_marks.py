@@ -1,7 +1,5 @@
 """Finds the punctuation that a reserved word has kept from a list, such as `/acme` or `* acme`."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ A script resumes `watch` after the last revision that it has read. If the output
 line, the script would see that line's revision, and skip its change.
 """
 
-from __future__ import annotations
-
 import select
 import sys
 from collections.abc import Iterable

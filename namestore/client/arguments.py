@@ -3,8 +3,6 @@
 These checks only refuse what cannot be sent. The server checks names, and applies the policy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta

@@ -4,8 +4,6 @@ Each of them builds requests, and gives them to the client's one `Dispatcher`. T
 to the `Channel` of the running event loop, because a connection belongs to one loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

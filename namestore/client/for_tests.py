@@ -3,8 +3,6 @@
 The first needs `namestore[server]`, and the second needs Django.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from namestore.client.sync_client import NameStore

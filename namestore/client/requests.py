@@ -1,7 +1,5 @@
 """The requests that change one record, which `NameStore` and `names.databases` both send."""
 
-from __future__ import annotations
-
 from namestore.client.arguments import (
     checked_name,
     checked_payload,

@@ -4,8 +4,6 @@ Invariant: files that could not be used are tried again, even if they look the s
 `chmod` changes neither their inode nor their time of modification.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

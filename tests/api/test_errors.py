@@ -1,7 +1,5 @@
 """Errors through the wire and back."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 

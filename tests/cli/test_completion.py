@@ -1,7 +1,5 @@
 """The help's line for a shell installs completion there."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

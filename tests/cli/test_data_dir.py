@@ -1,7 +1,5 @@
 """A mistyped --data-dir calls no name free, and creates a registry only for a first write."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

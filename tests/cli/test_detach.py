@@ -1,7 +1,5 @@
 """`databases detach`: a site that goes on with plain calls unlocks its names."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Visitors' texts stay texts: in an export, in a spreadsheet and on a terminal."""
 
-from __future__ import annotations
-
 import csv
 import io
 import os

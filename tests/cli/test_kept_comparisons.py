@@ -1,7 +1,5 @@
 """`reconcile` and `databases list` agree on what the registry keeps of a comparison."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """A policy is refused, before any write, if too many existing names would look alike."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import islice, product
 

@@ -1,7 +1,5 @@
 """In all three programs, no option takes another option as its value, and no summary is cut."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

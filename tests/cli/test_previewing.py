@@ -1,7 +1,5 @@
 """The preview of all databases in docs/guides/adopting.md, with its file and its commands."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

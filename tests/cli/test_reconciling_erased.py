@@ -1,7 +1,5 @@
 """An export from before an erasure does not bring the person back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Any

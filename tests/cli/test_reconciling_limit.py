@@ -1,7 +1,5 @@
 """A file or a list may be incomplete, so by default it can take only a few names away."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 Users and teams share a namespace. The run reads the users, and the teams are its neighbours.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

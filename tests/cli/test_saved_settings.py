@@ -1,7 +1,5 @@
 """Settings and tokens are read as Windows saves them, and oversized ones are refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

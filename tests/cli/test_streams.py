@@ -1,7 +1,5 @@
 """Standard streams that are closed or full: no traceback, and a code that scripts can rely on."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`cluster verify` reports real differences, but not the changes that a copy has yet to apply."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

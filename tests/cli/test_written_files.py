@@ -1,7 +1,5 @@
 """Random names, written as real programs write them, are read exactly or refused."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Endpoints: how they are written, and which one is picked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A client without endpoints reads the variables of the command line."""
 
-from __future__ import annotations
-
 import pickle
 from hashlib import sha256
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The HTTP/2 client sends no data on a stream that it has reset (RFC 9113, section 5.1)."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from h2.config import H2Configuration

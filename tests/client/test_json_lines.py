@@ -1,7 +1,5 @@
 """A page of records has the same JSON as each record alone."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from hypothesis import given

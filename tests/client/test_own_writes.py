@@ -1,7 +1,5 @@
 """A client's stale reads never go back in time, by scripted nodes on simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """Which node a call goes to, by scripted nodes on simulated time. The leader is n1."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Feeds, exports and backups when nodes fail, by scripted nodes on simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How many names a client keeps in progress, against a node that is only a formula."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.client.transport.window import Window

@@ -1,7 +1,5 @@
 """`up` starts all missing nodes or none, and every state of a node is shown."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Mapping
 from unittest.mock import Mock

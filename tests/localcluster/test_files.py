@@ -1,7 +1,5 @@
 """New clusters get a valid configuration, and only what this tool created is removed."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import shutil

@@ -1,7 +1,5 @@
 """A pid is used only where it is valid, although another container can share the folder."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 

@@ -1,7 +1,5 @@
 """The chart's agents allow clear text only if the operator says so."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.cli.protect import agent_command

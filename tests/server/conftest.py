@@ -1,7 +1,5 @@
 """A node over an engine in memory, a clock, and calls without gRPC."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

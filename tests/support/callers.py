@@ -1,7 +1,5 @@
 """Callers that record their calls in a history."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

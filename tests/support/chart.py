@@ -1,7 +1,5 @@
 """Runs Helm on the chart in deploy/."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

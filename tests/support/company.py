@@ -1,7 +1,5 @@
 """Certificates as a company issues them: from intermediate authorities below one root."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cryptography import x509

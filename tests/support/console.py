@@ -3,8 +3,6 @@
 The browser runs an event loop in the test's thread, so the blocking client cannot be used there.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager

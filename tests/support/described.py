@@ -1,7 +1,5 @@
 """Holds real calls over HTTP to /openapi.json: every answer, and the requests that succeeded."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

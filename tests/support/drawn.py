@@ -1,7 +1,5 @@
 """Random choices of this test run. pytest prints them at the end, even if all tests pass."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 # The fixture `note_drawn`. It takes a line that says how to repeat the test.

@@ -1,7 +1,5 @@
 """Waits for a condition instead of sleeping."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

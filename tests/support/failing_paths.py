@@ -1,7 +1,5 @@
 """Lets the system refuse single paths, as a failing disk or a missing right does, also for root."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable, Iterator

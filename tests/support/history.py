@@ -4,8 +4,6 @@ This module does not import namestore, so it cannot share its faults. All times 
 from the same monotonic clock, in any unit.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """A gRPC client made of raw HTTP/2 frames. It can misbehave, for example by not reading answers."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks a state as a restore does."""
 
-from __future__ import annotations
-
 from namestore.server.core.integrity import StateCheck
 from namestore.server.core.keys import StateReader
 from namestore.server.core.values import StateMeta

@@ -1,7 +1,5 @@
 """Interrupts calls at random instructions, like Ctrl-C, but thousands of times per second."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from types import FrameType

@@ -1,7 +1,5 @@
 """Lets a test claim and settle in the place of a database."""
 
-from __future__ import annotations
-
 from namestore import NameStore
 
 

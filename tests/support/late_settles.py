@@ -1,7 +1,5 @@
 """Holds back the settles of sign-ups, and records the calls that callers wait for."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

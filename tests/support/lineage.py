@@ -1,7 +1,5 @@
 """Makes processes end with their parent, however it ends. Linux only."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

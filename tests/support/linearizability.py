@@ -8,8 +8,6 @@ An operation with an unknown outcome may have been applied at any time after its
 refusal without the holder's name is valid while anyone but the caller holds the name.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from math import inf

@@ -5,8 +5,6 @@ but the disk has only some of its sectors until they are written or synced again
 failure, recently removed files may return.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 import zlib

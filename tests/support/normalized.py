@@ -1,7 +1,5 @@
 """Notes how long the texts are that this process normalizes."""
 
-from __future__ import annotations
-
 import sys
 import unicodedata
 from collections.abc import Iterator

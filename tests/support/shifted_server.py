@@ -4,8 +4,6 @@ The file says by how much, such as `+60d`, and may be replaced at any time. libf
 format too, but cannot shift Python's wall clock alone: `time.sleep` then fails.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from importlib import import_module

@@ -5,8 +5,6 @@ The exception is a reason that begins with "this machine". Use it only for what 
 provide, such as IPv6 or the right to mount a file system.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Generator

@@ -4,8 +4,6 @@ It comes from `cluster init`, so it has TLS and tokens. Its callers also need ce
 backup is signed, and lies at the top of a volume, beside a `lost+found` that nodes cannot read.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

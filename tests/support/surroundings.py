@@ -1,7 +1,5 @@
 """Keeps the settings of the reader's shell from changing the tests, or the programs they start."""
 
-from __future__ import annotations
-
 import os
 
 

@@ -1,7 +1,5 @@
 """The judge accepts what one registry can answer, and nothing else."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

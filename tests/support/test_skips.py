@@ -1,7 +1,5 @@
 """CI fails if a test is skipped for lack of a program or package."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

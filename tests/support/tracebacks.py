@@ -1,7 +1,5 @@
 """What a logger of local variables shows for an error."""
 
-from __future__ import annotations
-
 import traceback
 
 

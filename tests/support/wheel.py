@@ -1,7 +1,5 @@
 """Builds the wheel of this repository."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

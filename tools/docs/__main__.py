@@ -1,7 +1,5 @@
 """Builds the site into build/site with Sphinx. Any warning, such as a broken link, is an error."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The settings of Sphinx."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The command that runs the monitor; see `namestore.cli.monitor`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Invariant: whatever the command does, a call returns checked values or raises `HostsFailed`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

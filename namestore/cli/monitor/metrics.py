@@ -1,7 +1,5 @@
 """What the monitor serves for Prometheus: its metrics, and the members as targets."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

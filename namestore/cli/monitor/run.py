@@ -6,8 +6,6 @@ It stores nothing, so it can be stopped at any moment. Invariant: only the given
 the cluster. A node at any other address counts only if it belongs to the same one.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -1,7 +1,5 @@
 """The file monitor.toml."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass, field

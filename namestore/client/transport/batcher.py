@@ -16,8 +16,6 @@ Invariant: every call ends exactly once: with its answer, at its deadline, or wi
 was not sent, the failure says so (`Silence.UNSENT`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

@@ -6,8 +6,6 @@ to another kind of server, and a write that found no server was certainly not ap
 Invariant: all attempts of a write have the same request id.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

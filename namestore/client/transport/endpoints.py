@@ -9,8 +9,6 @@ makes no calls, because both clusters would grant the same name. The same holds 
 belongs to a cluster whose successor the client has seen open.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations

@@ -4,8 +4,6 @@ Invariant: unless the caller gives its own `min_revision`, a stale read returns 
 any answer that the client had received from the same cluster before the call.
 """
 
-from __future__ import annotations
-
 import logging
 from copy import copy
 from typing import Any

@@ -6,8 +6,6 @@ Invariants: a call ends exactly once, with a message or a failure, and no later 
 A failure is a `NamestoreError` if it comes from a namestore server, and otherwise a `NoAnswer`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from enum import Enum, auto
 from typing import Any, Protocol

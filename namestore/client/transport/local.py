@@ -5,8 +5,6 @@ The node runs on the background event loop of the process; callers can use any l
 Invariant: the node is only called on its own loop, and each receiver on the loop of its caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import threading

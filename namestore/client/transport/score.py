@@ -6,8 +6,6 @@ The node's own `response_time_ms_mean` is not a term. It includes writes that wa
 leader, so the nearest node would look slowest.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, fields

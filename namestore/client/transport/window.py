@@ -11,8 +11,6 @@ node must also say that it is *busy*: see `server/service/load.py`.
 This module has no I/O and no clock. Invariant: the window is never empty.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 # A new client knows nothing about the load, and many can start at the same moment.

@@ -1,7 +1,5 @@
 """The values of `names.databases`, and their conversion from and to protobuf messages."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

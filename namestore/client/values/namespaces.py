@@ -1,7 +1,5 @@
 """The values of the calls on namespaces, and their conversion from and to protobuf messages."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from namestore.api.policies import fill_policy, policy_of

@@ -4,8 +4,6 @@ A task copies the context in which it begins, and so can a thread. With a plain 
 that begins inside Django's `bypass()` would skip the registry for the rest of its life.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Asks a database about its own tables, past any framework."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 

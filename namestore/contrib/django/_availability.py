@@ -5,8 +5,6 @@ The claim decides anyway, so an outdated "available" only delays the error until
 Invariant: a form reports that another name is in the way only after the leader has confirmed it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Turns a name that no person chose, such as one from an identity provider, into a usable one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from django.core.exceptions import ImproperlyConfigured, ValidationError

@@ -1,7 +1,5 @@
 """Lets model_bakery make rows. It finds a field's generator by the exact class of the field."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from random import SystemRandom
 from string import digits

@@ -4,8 +4,6 @@ Invariant: only the database evaluates a condition, so it means the same for a s
 and for the table's index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

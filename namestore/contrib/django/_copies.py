@@ -4,8 +4,6 @@ Such a field becomes a plain one, also in migrations. Any other copy stays regis
 claim fails loudly, but a missing one would go unnoticed.
 """
 
-from __future__ import annotations
-
 import copy
 import sys
 from typing import Any

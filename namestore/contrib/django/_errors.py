@@ -1,7 +1,5 @@
 """Makes the errors of a write Django's, too. Applications catch those in `namestore.errors`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django import db

@@ -8,8 +8,6 @@ Django gets the fields of the parts from the undocumented method `get_source_fie
 wraps it. The columns themselves keep their fields, and so their lookups and conversions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any

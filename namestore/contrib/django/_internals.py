@@ -4,8 +4,6 @@ A private part that is only read raises `AttributeError` once it is gone. A repl
 never run, or misread its arguments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from inspect import signature, unwrap
 

@@ -1,7 +1,5 @@
 """The form that `forms` exports as `PasswordResetForm`. It needs `django.contrib.auth`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ The triggers claim their names, so nothing here does. An ordinary field, such as
 gets a stand-in for checks, look-ups and errors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any

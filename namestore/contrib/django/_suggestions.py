@@ -1,7 +1,5 @@
 """Finds values like a refused one that a field would accept."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 

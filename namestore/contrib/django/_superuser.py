@@ -5,8 +5,6 @@ later, when the row is saved. A command of this app cannot replace it, because D
 command of the app that comes first in `INSTALLED_APPS`.
 """
 
-from __future__ import annotations
-
 from functools import wraps
 from importlib import import_module
 from typing import Any

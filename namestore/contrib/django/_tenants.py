@@ -4,8 +4,6 @@ It copies a schema in SQL, so the registry would take a row and its clone for on
 would then free the name of the other.
 """
 
-from __future__ import annotations
-
 from functools import wraps
 from importlib import import_module
 from typing import Any

@@ -6,8 +6,6 @@ but a worker that is not forked has none of its parent's memory. Its registry wo
 A worker imports this module before `django.setup`, so it must not import models.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import cache, wraps

@@ -4,8 +4,6 @@ Django's validator allows letters of any script, but no combining marks. Hindi a
 vowels as marks, so it would refuse most of their slugs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -18,8 +18,6 @@ else, so a writer uses them until `protect` has converted the collection.
 Any other value, such as an ObjectId, is its own copy. copies.ts is the same in JavaScript.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 import struct

@@ -1,7 +1,5 @@
 """The errors of collections of documents. They extend the tree of `namestore.errors`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from namestore.contrib._claims import Swept

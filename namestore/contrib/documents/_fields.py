@@ -8,8 +8,6 @@ The document {"tenant": "acme", "url": {"path": "prices"}} can have the name pag
 - If the field is a slug, its *title* is the field from which an empty slug is generated.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass

@@ -15,8 +15,6 @@ any label, that field may have names in this namespace, too, and is treated like
 store those again that are still in use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What the protocol for documents and the store for MongoDB share."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Mapping
 from itertools import islice

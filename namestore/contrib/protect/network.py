@@ -12,8 +12,6 @@ Two kinds of connection carry them:
 Clear text is allowed on loopback, and where the operator has set `ALLOW_VARIABLE`.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import hashlib
 import os

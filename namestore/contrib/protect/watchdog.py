@@ -9,8 +9,6 @@ times a second. When the beats stop, the watchdog accepts and closes new connect
 kills the agent. It runs as a script, and imports nothing of namestore.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

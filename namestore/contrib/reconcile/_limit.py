@@ -7,8 +7,6 @@ That limit applies to all names together, and also to those of each database. Ot
 eu, with 1,000 names, could release all 100 names of us.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

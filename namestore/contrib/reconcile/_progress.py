@@ -1,7 +1,5 @@
 """Says how far a long step has come."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from time import monotonic
 

@@ -12,8 +12,6 @@ Only names from before the restore count. Otherwise, a second run with the wrong
 names that the first run has registered, and would take them for evidence.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

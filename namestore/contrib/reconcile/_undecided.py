@@ -10,8 +10,6 @@ settled a moment later. Only time tells the two apart, so a run waits briefly at
 Invariant: a row whose record was unconfirmed counts as matching only once that record is confirmed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from time import monotonic, sleep
 

@@ -10,8 +10,6 @@ class is being mapped, and `check_declarations` then compares them all with the 
 cannot be seen: beside `__table__`, SQLAlchemy does not even read an annotation without a value.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from inspect import getmembers

@@ -1,7 +1,5 @@
 """The errors that are both those of namestore and those of SQLAlchemy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import sqlalchemy as sa

@@ -1,7 +1,5 @@
 """Reads the commands of log entries, for programs that replay or inspect a log."""
 
-from __future__ import annotations
-
 from namestore.server.core.commands import ENTRY_VERSION, Entry, decode_entry
 from namestore.server.engines.raft.raft import KIND_COMMANDS, KIND_MEMBERSHIP, KIND_NOTHING
 from namestore.server.storage.errors import UnknownFormat

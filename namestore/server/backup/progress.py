@@ -1,7 +1,5 @@
 """Logs how far a long restore has come. A short one logs nothing here."""
 
-from __future__ import annotations
-
 from time import monotonic
 
 from namestore.server.logs import get_logger

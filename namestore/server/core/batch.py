@@ -13,8 +13,6 @@ Invariant: granting a run of names stores the same bytes, and gives the same out
 them one by one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence

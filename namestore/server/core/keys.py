@@ -29,8 +29,6 @@ Numbers in keys are big-endian, so that keys sort by number. The Raft layer stor
 the cluster under the key `c`, and its running checksum under `cs`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b

@@ -11,8 +11,6 @@ The clock is never set back. The log time, which callers see, is its reading min
 Invariant: once the clock runs, wall clocks change its speed by at most a tenth.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Phonetic and obsolete letters come from Identifier_Type (UTS #39, 3.1). Its type
 and minority scripts are not used, because people have such names.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from functools import cache

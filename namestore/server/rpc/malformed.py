@@ -7,8 +7,6 @@ stays an error.
 Invariant: a malformed name never becomes part of a command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from namestore.api.names import is_about_local_part

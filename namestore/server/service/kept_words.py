@@ -19,8 +19,6 @@ Invariants: without an expected version, an attempt removes no word. At most one
 request sets the policy.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection
 from contextlib import suppress

@@ -5,8 +5,6 @@ each of them. So 16,000 names like a1l1 and al11 would keep every node busy for 
 A node refuses such a policy before it proposes it. The state machine knows nothing of this limit.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """How long a caller keeps the node waiting. `access/memory.py` closes the worst connections."""
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 

@@ -5,8 +5,6 @@ files never change, or only grow. So this module records the checksum of each ne
 compares the disk with it. That costs no work per key, and does not hold the interpreter lock.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress

@@ -4,8 +4,6 @@ The WAL uses the disk only through `WalFiles`, with one call per operation. Test
 simulate a crash between any two operations.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

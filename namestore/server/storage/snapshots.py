@@ -1,7 +1,5 @@
 """Snapshots of the state: checkpoints for other nodes, and snapshots received from them."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shutil

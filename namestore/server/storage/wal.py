@@ -8,8 +8,6 @@ The log makes no Raft decisions, but refuses changes that Raft never makes: to r
 or a committed entry, or to leave a gap.
 """
 
-from __future__ import annotations
-
 import errno
 import sys
 import zlib

@@ -31,8 +31,6 @@ The entries of a record replace all earlier entries from its first index on. Num
 A change of the layout needs a new `WAL_FORMAT`, and old formats must stay readable.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from array import array

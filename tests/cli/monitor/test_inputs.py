@@ -1,7 +1,5 @@
 """monitor.toml, the output of the command for hosts, and the command line."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

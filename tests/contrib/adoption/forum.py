@@ -1,7 +1,5 @@
 """Invents the users of an old forum with two regions, whose only rule was a unique index."""
 
-from __future__ import annotations
-
 from itertools import islice, product
 
 # What the preset `username` refuses: spaces, symbols, mixed scripts, the start and the length.

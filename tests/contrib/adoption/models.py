@@ -1,7 +1,5 @@
 """The user of with_django.py."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.conf import settings

@@ -1,7 +1,5 @@
 """A region of the forum, for each kind of application. A user's key is also the password."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from contextlib import ExitStack

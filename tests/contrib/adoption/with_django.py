@@ -1,7 +1,5 @@
 """A region of the forum in Django. It answers calls as lines of JSON: see `regions.Program`."""
 
-from __future__ import annotations
-
 import json
 import sys
 import uuid

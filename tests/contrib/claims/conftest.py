@@ -1,7 +1,5 @@
 """Real databases and a real cluster for applications that use claims."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Empty databases of each kind that claims support."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Moves a row of Django that has no dependent rows. `protect/test_moves.py` runs the guide."""
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The application of `scenarios.py` with Django."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from io import StringIO
 from uuid import UUID

@@ -1,7 +1,5 @@
 """A small site on SQLAlchemy, for tests in which several transactions meet."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """The fixtures of a test module that has its own models for SQLAlchemy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A worker is killed at each step of anonymising and merging, with PostgreSQL and real nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from uuid import uuid4

@@ -1,7 +1,5 @@
 """Conditions, options and names that change their column in Django, on each kind of database."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

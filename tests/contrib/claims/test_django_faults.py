@@ -1,7 +1,5 @@
 """Django under the faults of `scenarios.py`, with real databases and a real cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Which of Django's statements pass without the registry, on each kind of database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

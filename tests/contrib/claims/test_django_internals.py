@@ -1,7 +1,5 @@
 """If another library changes a private part that namestore uses, the project does not start."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.programs import run_python

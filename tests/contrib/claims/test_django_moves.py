@@ -1,7 +1,5 @@
 """`from_database` with Django. `test_django_faults.py` interrupts moves."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from uuid import uuid4

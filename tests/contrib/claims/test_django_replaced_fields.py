@@ -1,7 +1,5 @@
 """A site's own queries and tests work as before, after its fields are replaced by namestore's."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

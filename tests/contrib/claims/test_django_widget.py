@@ -1,7 +1,5 @@
 """The widget of the live check, in Chromium."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """With the lazy imports of Python 3.15, a module that only listens is never loaded by itself."""
 
-from __future__ import annotations
-
 import os
 import sysconfig
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How often a write of each framework waits for PostgreSQL, with BEGIN and COMMIT."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Conditions, options and names that change their column in SQLAlchemy, on each database."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import datetime
 from enum import Enum

@@ -1,7 +1,5 @@
 """`from_database` with SQLAlchemy. `test_sqlalchemy_faults.py` interrupts moves."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from uuid import uuid4
 

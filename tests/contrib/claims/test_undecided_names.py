@@ -1,7 +1,5 @@
 """A name that only an open claim holds does not protect its row yet, and reconciling says so."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path

@@ -5,8 +5,6 @@ sweeps, renames or deletes the document, and then competes for its names. No two
 one name after any write, and one sweep must make the registry equal to the documents.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import sys

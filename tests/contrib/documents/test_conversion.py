@@ -1,7 +1,5 @@
 """`protect` converts the bare hashes of format 1, and a dump arrives whatever its secret is."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 

@@ -3,8 +3,6 @@
 One failover meets killed, paused and running workers at every step.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The quick part of the scenarios: Python alone, on a replica set with one member."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.localcluster import LocalCluster

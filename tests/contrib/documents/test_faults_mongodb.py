@@ -1,7 +1,5 @@
 """All scenarios on MongoDB with two shards, with Python and JavaScript on one collection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The scenarios through the plugin for Mongoose, while Python acts on the same collection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

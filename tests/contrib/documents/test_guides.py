@@ -1,7 +1,5 @@
 """The code in the guide for MongoDB runs, and prints what its comments say."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Python and JavaScript agree on the owners of keys, and on the rules that protect a collection."""
 
-from __future__ import annotations
-
 from uuid import uuid4
 
 import pytest

@@ -1,7 +1,5 @@
 """What only MongoDB has: sign-ups in transactions, and documents that a TTL index deletes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An application in Python that takes jobs from `workers.py`. `worker.mjs` is its twin."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -5,8 +5,6 @@ libraries have no hooks. A worker runs many jobs at once, and so one signal can 
 another step. It reads and prints lines of JSON.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import signal

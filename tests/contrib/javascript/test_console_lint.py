@@ -1,7 +1,5 @@
 """The scripts of the console pass the linter of the npm package."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Neither one slow call nor an overloaded registry is an outage."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The console's page Databases in Chromium, beside a real agent and the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime

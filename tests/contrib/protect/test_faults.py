@@ -1,7 +1,5 @@
 """Processes die and hang. Changes fail closed, and rows and registry agree again without help."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """Others on the network can neither read what a database and its agents say, nor take part."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The registry or the route to an agent is gone. Few statements wait, and the cause is reported."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable

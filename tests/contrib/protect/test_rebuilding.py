@@ -1,7 +1,5 @@
 """A registry that has lost all data is rebuilt from a protected table, while its agent runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An agent warns while its database has a second running server."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """A dump of only rows, loaded into tables that the application's migrations have created."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import psycopg

@@ -3,8 +3,6 @@
 Without a policy there is no hold-back, so nothing would hide a name that is freed by mistake.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The fields for Django on protected columns. test_fields.py runs it, with the two databases."""
 
-from __future__ import annotations
-
 import json
 import sys
 import uuid

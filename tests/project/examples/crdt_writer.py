@@ -5,8 +5,6 @@ python -m tests.project.examples.crdt_writer ENDPOINT FILE STEP OPERATION ARGUME
 A step is a write to the file, or a call of the registry. The process ends if it has fewer steps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The blog of examples/: names are unique across two instances that share no database."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """The commands at the top of cluster.example.toml work when pasted into a shell."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

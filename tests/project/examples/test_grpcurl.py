@@ -1,7 +1,5 @@
 """The calls with grpcurl in the guide for other languages work as they are written."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -4,8 +4,6 @@ The workflow runs this file on Windows, and `test_systems.py` on Linux without w
 Both copy it into an empty folder, because the fixtures of the other tests need Linux.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from importlib import import_module

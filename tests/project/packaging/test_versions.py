@@ -1,7 +1,5 @@
 """The layers work on the oldest versions that their extras allow, and refuse older ones."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """Which credentials a node accepts, and what happens to open streams when one stops being valid."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

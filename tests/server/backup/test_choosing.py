@@ -1,7 +1,5 @@
 """A restore does not prefer the archive of a registry that has lost its names."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The backup of a first attempt keeps a second one from starting only if it has had a name."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

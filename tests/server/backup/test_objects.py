@@ -1,7 +1,5 @@
 """A folder as an object store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

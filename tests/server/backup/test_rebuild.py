@@ -1,7 +1,5 @@
 """Rebuilding gives exactly the wanted moment or fails, and verifying finds each difference."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A command that is stopped leaves no copy of the registry in `TMPDIR` for good."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A backup holds the whole registry, and an empty one becomes the same by it."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.errors import InvalidRequest

@@ -1,7 +1,5 @@
 """No exception gives a name a second owner, under another spelling or as a look-alike."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A row that had a name may take it back in spite of the policy. No other row has that right."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

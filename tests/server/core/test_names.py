@@ -1,7 +1,5 @@
 """What is a name, what is refused, and with which words."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.api.names import LOCAL_PART_BYTES_MAX, counted, normalized_name

@@ -1,7 +1,5 @@
 """namestore.policy: what a policy may say, its bytes, and its values in JSON and TOML."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from dataclasses import fields

@@ -1,7 +1,5 @@
 """namestore.server.core.queries: on PostgreSQL, each read of the store can be a round trip."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from namestore.server.core.queries import sharing_keys

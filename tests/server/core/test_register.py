@@ -1,7 +1,5 @@
 """Requests that come again, and entries: their place, their time, and damage."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.errors import InvariantViolation

@@ -1,7 +1,5 @@
 """The rows of several owners had one name before the registry. Each gives it up by itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.policy import HoldBack, Policy

@@ -1,7 +1,5 @@
 """Squashing: of each name the latest change, told part by part, nothing kept of those before."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The log's clock keeps the pace of the monotonic clock, whatever the wall clocks do."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.server.core.values import StateMeta

@@ -1,7 +1,5 @@
 """namestore.server.policy.check: what a policy would do to names that exist."""
 
-from __future__ import annotations
-
 from namestore.policy import Policy, Profile
 from namestore.server.policy.check import Conflict, check
 

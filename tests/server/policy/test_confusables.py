@@ -1,7 +1,5 @@
 """namestore.server.policy.confusables: what looks alike, by Unicode's own tables."""
 
-from __future__ import annotations
-
 import sys
 import unicodedata
 from hashlib import sha256

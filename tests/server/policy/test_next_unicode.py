@@ -1,7 +1,5 @@
 """Forms and keys that Python 3.15 would change. If these fail, see `design/unicode-tables.md`."""
 
-from __future__ import annotations
-
 import os
 import sysconfig
 from pathlib import Path

@@ -1,7 +1,5 @@
 """namestore.server.policy.profiles: the canonical forms exact, slug, username and email."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

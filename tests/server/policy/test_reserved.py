@@ -1,7 +1,5 @@
 """Which local parts are reserved words, or look like them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A node calls the others for its repair and its console, also if callers need certificates."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`--wipe-and-rejoin`: what it waits for, and what it refuses, before anything is removed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import MagicMock

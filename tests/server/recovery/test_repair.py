@@ -1,7 +1,5 @@
 """When a damaged node may leave its cluster, and how an interrupted repair continues."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Requests are decoded only if they have a reasonable number of fields."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.errors import InvalidRequest

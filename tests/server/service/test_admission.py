@@ -1,7 +1,5 @@
 """How much waits, and how long; and how many names a caller may register in a second."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.errors import Overloaded

@@ -1,7 +1,5 @@
 """What each rpc answers in each kind of closed cluster. No outcome is unknown."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Exports: one revision, bounded pictures, and none of them closed under its reader."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

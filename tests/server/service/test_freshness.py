@@ -1,7 +1,5 @@
 """Stale reads with bounds, and the replication delay."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from typing import Any

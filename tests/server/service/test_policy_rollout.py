@@ -1,7 +1,5 @@
 """A namespace gets a policy: judged against the names it has, carried out to the end."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """What a registration would be answered and what a policy would refuse, while nothing changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A file that cannot be examined is not absent: nothing is deleted, replaced or skipped for it."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from contextlib import closing

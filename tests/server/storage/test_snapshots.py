@@ -1,7 +1,5 @@
 """A received snapshot has exactly the files that its sender has listed, or it is discarded."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 

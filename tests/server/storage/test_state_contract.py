@@ -1,7 +1,5 @@
 """What every state keeps to: the one on disk and its fake."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import threading

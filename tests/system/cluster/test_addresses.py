@@ -1,7 +1,5 @@
 """Nodes that see each other at different addresses, as behind address translation."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node that starts a moment too early ends with a code after which it is restarted."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime, timedelta

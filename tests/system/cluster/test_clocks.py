@@ -1,7 +1,5 @@
 """Real nodes whose wall clocks jump, on Raft and on PostgreSQL."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """A node whose state differs from the others' stops, and the operator sees which names differ."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The logs of real nodes tell who led when, and why that ended."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Feeds and exports of a real cluster, while its leaders change."""
 
-from __future__ import annotations
-
 import functools
 import threading
 from concurrent.futures import ThreadPoolExecutor

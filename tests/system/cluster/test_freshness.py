@@ -1,7 +1,5 @@
 """Stale reads in three regions, with real nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Members join and leave under load. Each test ends with the three founders as members."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

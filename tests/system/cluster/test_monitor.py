@@ -1,7 +1,5 @@
 """The monitor with real processes in three regions, under load. No call may fail."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

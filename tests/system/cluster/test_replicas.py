@@ -1,7 +1,5 @@
 """A read replica as a real process, with TLS and tokens."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node with damaged files refills itself from the others, without an operator."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Nodes that missed more than the log keeps are sent the state itself."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The jobs of support staff, while nodes, clients and agents of two releases work together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Nodes that use TLS between them."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Nodes and transports for tests that need nothing special of them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`check`, `check_many` and `suggest`, under a policy for usernames."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

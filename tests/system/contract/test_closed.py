@@ -1,7 +1,5 @@
 """A restored node is closed to applications until an operator opens it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import replace

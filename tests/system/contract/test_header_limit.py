@@ -1,7 +1,5 @@
 """Both ports accept 16 KiB of headers, and never more. A token that lists groups is that large."""
 
-from __future__ import annotations
-
 import socket
 
 import grpc

@@ -1,7 +1,5 @@
 """Connections that heal: load balancers that lose them, and hosts with many addresses."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterator

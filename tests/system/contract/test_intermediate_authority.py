@@ -1,7 +1,5 @@
 """An intermediate authority is enough on every connection, and makes no sibling trusted."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ssl

@@ -1,7 +1,5 @@
 """Ctrl-C, or any other signal that raises, at any instruction of a call: the client goes on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

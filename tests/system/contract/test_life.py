@@ -1,7 +1,5 @@
 """The life of a name through the client: on an embedded registry, and on a node over gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack

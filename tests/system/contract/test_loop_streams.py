@@ -1,7 +1,5 @@
 """Calls of event loops, which each loop sends by itself, against a node over real gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Through the public client: a node refuses a new reserved word that would reserve nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tokens of a real identity provider, npm's `oidc-provider`."""
 
-from __future__ import annotations
-
 import hmac
 import json
 import shutil

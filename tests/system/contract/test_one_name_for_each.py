@@ -1,7 +1,5 @@
 """Through the public client: spellings of one name, and namespaces that exclude each other."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests that are generated from /openapi.json, both valid and invalid, against a real node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

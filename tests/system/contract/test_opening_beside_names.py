@@ -1,7 +1,5 @@
 """A node asks the other nodes of its configuration before it opens a cluster without data."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

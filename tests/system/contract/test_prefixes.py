@@ -1,7 +1,5 @@
 """A list finds the names that are older than their policy by the prefix as it was typed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path

@@ -2,8 +2,6 @@
 
 # ruff: noqa: RUF001
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

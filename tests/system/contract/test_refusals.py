@@ -4,8 +4,6 @@ Each call is tried twice. At first, Eve wants the name that Ann holds, which is 
 same call is made in a way that succeeds.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass

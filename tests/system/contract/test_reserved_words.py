@@ -1,7 +1,5 @@
 """Through the public client: who gets a reserved word back after giving it up."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A node that is started with `--closed`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

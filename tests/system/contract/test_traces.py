@@ -1,7 +1,5 @@
 """One trace for a call, from the application over the nodes to the decision."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator

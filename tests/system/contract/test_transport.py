@@ -1,7 +1,5 @@
 """The transport between nodes over real loopback sockets, in the clear and with TLS."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

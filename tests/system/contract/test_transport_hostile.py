@@ -3,8 +3,6 @@
 After each attack nothing was handed to the engine, and two honest nodes still talk.
 """
 
-from __future__ import annotations
-
 import pickle
 import random
 import socket

@@ -3,8 +3,6 @@
 After each attempt nothing was handed to the engine, and two honest nodes still talk.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

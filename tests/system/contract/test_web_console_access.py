@@ -1,7 +1,5 @@
 """Signing in to the console, and using it with few rights: neither ends without a way on."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The console's dialogs: a confirmation is seen, and offers only what the node will do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finding names in the console: what it shows is the name that was meant, and all of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import permutations
 from typing import Any

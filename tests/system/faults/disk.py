@@ -9,8 +9,6 @@ CURRENT beside the manifest that it names: what happened to the names in one dir
 durable in its order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -5,8 +5,6 @@ leave it at any point of the record. Each image is opened with the real stores. 
 every name that was acknowledged by then, and grant a new one.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

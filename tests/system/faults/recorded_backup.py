@@ -5,8 +5,6 @@ log below DIRECTORY, and removes old ones. After each step, it writes to the fil
 the last entry that is archived.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from dataclasses import replace

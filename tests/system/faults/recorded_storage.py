@@ -4,8 +4,6 @@
 of DIRECTORY that has the name of the step. When a step has ended, its name goes to the file MARKS.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from pathlib import Path

@@ -7,8 +7,6 @@ writes `held NAME` after each grant, `leaving NAME` before each release and `gon
 these writes are in the record as well, and so show what anybody can have known when.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

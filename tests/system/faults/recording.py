@@ -4,8 +4,6 @@ Knows what the calls mean that change files and names; refuses a trace with othe
 followed here, because what is written where depends on how and as what a descriptor was opened.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass

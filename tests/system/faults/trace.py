@@ -5,8 +5,6 @@ end of each call, so the order of its lines is the order of causes: what one thr
 another's call had returned stands behind that return.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

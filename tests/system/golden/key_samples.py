@@ -4,8 +4,6 @@ The file has its own copy of both, so a change here does not affect the files th
 characters of Unicode 14, which the oldest supported Python knows.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from namestore.policy import PRESETS, Policy, Profile

@@ -4,8 +4,6 @@ Each file in `fields/` has a site's SQLite database, and its registry. Ann and B
 Then the site's process died with two open claims: Carl's row was committed, and Dora's was not.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import sys

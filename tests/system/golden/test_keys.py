@@ -8,8 +8,6 @@ Each file in `keys/` has checksums of the Unicode tables, stored policies, and f
 form and the keys of about 300 names.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -3,8 +3,6 @@
 A field that is added to one of them is covered from then on.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Requests about names that collide."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from itertools import pairwise
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ follow no rule of the server: any field can have any value. Values come from sma
 the commands concern the same names, requests and revisions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """Deciding many names at once is the same as deciding each."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any
 from unittest.mock import patch

@@ -9,8 +9,6 @@ the settle of a sign-up. The claims for the columns of a row can share one call.
 The protocol keeps its promises in all states, and breaks one as soon as any rule is dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import Any, NamedTuple

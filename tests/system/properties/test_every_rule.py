@@ -1,7 +1,5 @@
 """One script that meets every rule of the state machine, judged by the model of the random ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.policy import HoldBack, Policy

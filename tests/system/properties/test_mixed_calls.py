@@ -1,7 +1,5 @@
 """Random histories keep every promise, and get the same answers from Raft and from PostgreSQL."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from operator import attrgetter

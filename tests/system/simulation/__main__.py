@@ -4,8 +4,6 @@ Exit codes: 0 all is well; 1 something was found, or a planted fault was not; 2 
 result; 130 interrupted.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from argparse import ArgumentParser, ArgumentTypeError, Namespace, RawDescriptionHelpFormatter

@@ -4,8 +4,6 @@ Prepares the process for the run: it lowers some limits, derives request ids fro
 garbage collection, and treats an error in namestore's log as a failure.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys

@@ -6,8 +6,6 @@ therefore continue to call it while it is partitioned from its peers. An `Offici
 client library on simulated time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Hold-backs, reservations and backups end by the log time. None of them ends earl
 runs, because the clock then keeps the pace of the world, whatever the wall clocks show.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from namestore.server.backup.archive import Moment, expired_bases

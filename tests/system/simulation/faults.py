@@ -1,7 +1,5 @@
 """Random faults. The plan says how often each kind occurs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Generator
 from functools import partial

@@ -4,8 +4,6 @@ A node's *limit* is its `format_max`. The cluster must write the lowest limit of
 whichever of them leads.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from math import inf
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Checks the commands with which nodes keep a namespace's words, and add those of its group."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from namestore.policy import NO_POLICY

@@ -6,8 +6,6 @@ replaced by exactly one, a majority of the voters always has its hosts, and the 
 without unused hosts at the end.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import replace

@@ -6,8 +6,6 @@ parameters separately, and many of them are "never". A plan can be printed as th
 differ from those of its seed, so one command can replay a reduced failure.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Servers and copies that use one label."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from namestore.admin import Comparison

@@ -1,7 +1,5 @@
 """Scenes: the situation that a run stresses, and the random parameters of its plan."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

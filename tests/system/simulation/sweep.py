@@ -1,7 +1,5 @@
 """Runs many seeds in parallel, reports failures, and reduces failing runs."""
 
-from __future__ import annotations
-
 import multiprocessing
 import signal
 import time

@@ -6,8 +6,6 @@ and its host reports this, or when the transport times out. Data that was sent b
 arrive.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -17,8 +17,6 @@ The observer keeps its own records, independent of the code under test. It check
 * a new process finds all durable entries in its log, and no others except an interrupted write.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Iterable

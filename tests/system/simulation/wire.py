@@ -3,8 +3,6 @@
 It uses only the public interface: the messages of `namestore.v1`, and the errors.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 

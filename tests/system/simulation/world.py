@@ -1,7 +1,5 @@
 """Simulated time: a clock, a queue of events, and a source of randomness."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import random

@@ -9,8 +9,6 @@ With --callers, the node uses TLS and requires tokens. Half of the attackers the
 Exit codes: 0 the test passed; 1 it failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import multiprocessing

@@ -7,8 +7,6 @@ order. It must then be whole, or have stopped with a message that names the dama
 be wrong. A flip takes about 15 seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import shutil

@@ -5,8 +5,6 @@ stale reads beside it. Callers use a few names at a time and then change to new 
 the history of each name short.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

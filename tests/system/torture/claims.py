@@ -5,8 +5,6 @@ claim registers its new name. Its settlement releases the old name after a commi
 after a rollback. Callers repeat each call until it is answered, as the protocol requires.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence

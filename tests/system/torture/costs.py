@@ -9,8 +9,6 @@ Exit codes: 0 the test passed; 1 a request held the event loop for more than 100
 or caused an internal error.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -6,8 +6,6 @@ a step of the system's clock. gRPC's deadlines are points in time that its C cor
 system's clock, so it sees that one.
 """
 
-from __future__ import annotations
-
 import mmap
 import runpy
 import struct

@@ -5,8 +5,6 @@ end. The seed determines the order of the faults, but not the reactions of the n
 contains every fault.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager

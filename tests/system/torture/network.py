@@ -5,8 +5,6 @@ receiver. Depending on the link, it delays, repeats, reorders or drops the packe
 directions of a link are independent.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import os

@@ -1,7 +1,5 @@
 """One run: a cluster, callers, faults, and the judgement."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

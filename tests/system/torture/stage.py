@@ -3,8 +3,6 @@
 A thread observes the nodes. It reports nodes that ended by themselves, and terms with two leaders.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

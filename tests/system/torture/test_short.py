@@ -1,7 +1,5 @@
 """A short form of `make torture`, with a new seed each time."""
 
-from __future__ import annotations
-
 import random
 import signal
 import subprocess

@@ -5,8 +5,6 @@ and all mounts and network devices disappear with them. It also ends with the pr
 `run`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

@@ -5,8 +5,6 @@ The callers use the client of the imported release. They print failed calls. The
 when they begin, and write their history to it at the end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

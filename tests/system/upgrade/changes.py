@@ -1,7 +1,5 @@
 """Changes of a cluster under load, with the commands from `docs/`."""
 
-from __future__ import annotations
-
 import secrets
 import shlex
 import shutil

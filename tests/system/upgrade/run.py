@@ -1,7 +1,5 @@
 """Runs callers while a cluster changes, and checks their calls."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Backups and data directories that have several formats of the log."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

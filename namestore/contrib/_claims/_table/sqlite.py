@@ -1,7 +1,5 @@
 """The table of claims in SQLite."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Invariants: each call is answered exactly once. A proposal that was answered wit
 never sent afterwards.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ and its request ids give the second commit the first answer. Safety does not dep
 Invariant: a proposal that was sent counts as possibly applied, until the writer denies that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import socket

@@ -5,8 +5,6 @@ After a promotion, the old primary can come back and accept writes. Its timeline
 Invariant: a node uses no server whose timeline is older than one that the node has seen.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait

@@ -4,8 +4,6 @@ Invariant: only `initialize` creates tables. An empty database may replace one t
 registry that began there by itself would grant every name again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 

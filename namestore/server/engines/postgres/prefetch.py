@@ -7,8 +7,6 @@ asks for nothing new. A wrong guess costs a round trip, and nothing else.
 Invariant: a result counts only if every value that the function saw came from one statement.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

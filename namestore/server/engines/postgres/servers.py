@@ -1,7 +1,5 @@
 """What a server of the database says about itself, and whether its settings are safe."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from datetime import datetime

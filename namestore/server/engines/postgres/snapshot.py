@@ -1,7 +1,5 @@
 """A view of the state that is a transaction in the database, for reads of any length."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Self

@@ -6,8 +6,6 @@ would then grant their names again.
 Invariant: no rows are used from a state that may lack commits, until the registry is closed.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

@@ -9,8 +9,6 @@ writes to the holder of `WRITER`. A node that commits all the same, and keeps lo
 and the others wait for its commit.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Sequence

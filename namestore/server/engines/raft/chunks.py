@@ -5,8 +5,6 @@ the heartbeats behind them. The window therefore follows the time that a chunk t
 quickest one, as in TCP Vegas (Brakmo and Peterson 1995): a long link is not a narrow one.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

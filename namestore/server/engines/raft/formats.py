@@ -9,8 +9,6 @@ Invariant: the format changes only while all members are connected. A stopped me
 the release or the limit that it had.
 """
 
-from __future__ import annotations
-
 from namestore.server.engines.raft.raft import Raft
 
 _UPGRADE = "to get the newer format, upgrade every member, also read replicas"

@@ -5,8 +5,6 @@ processor with others. But a busy thread keeps using processor time, while a thr
 the disk uses none. This covers every use of the disk, not only the syncs of the log.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from threading import get_ident

@@ -4,8 +4,6 @@ A node uses the newest membership in its log, committed or not (Raft thesis, sec
 Consecutive memberships differ by at most one voter, so their majorities overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 

@@ -7,8 +7,6 @@ Invariant: for any bytes, a decoder either returns one message whose fields are 
 their limits, or raises `MalformedMessage`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from enum import IntEnum

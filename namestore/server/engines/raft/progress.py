@@ -4,8 +4,6 @@ After a disconnect or a rejection, the leader probes the follower with one messa
 an answer shows where the logs agree.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from enum import Enum

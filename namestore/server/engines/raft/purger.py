@@ -8,8 +8,6 @@ for `Timing.purge` after the last one, unless the erasure asks for it.
 Invariant: `StateStore.purged_index` is raised last. A purge that is interrupted begins again.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ Invariant: the last change is always logged. Above the rate it is logged late, w
 changes that were left out before it.
 """
 
-from __future__ import annotations
-
 from namestore.server.engines.interface import Role
 from namestore.server.logs import get_logger
 

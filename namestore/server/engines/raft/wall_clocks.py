@@ -7,8 +7,6 @@ Invariant: a minority of wrong clocks never puts that time ahead of all correct 
 them, unless some voters are silent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 

@@ -1,7 +1,5 @@
 """A Django project with two databases. Importing it sets Django up; `connect` chooses each."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import urlsplit
 

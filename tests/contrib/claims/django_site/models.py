@@ -1,7 +1,5 @@
 """Models with each way to use the fields."""
 
-from __future__ import annotations
-
 from uuid import uuid4
 
 from django.db import models

@@ -1,7 +1,5 @@
 """The tests of the backend, for Django's test runner."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

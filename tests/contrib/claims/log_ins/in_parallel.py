@@ -1,7 +1,5 @@
 """Tests for two workers of Django's runner. A row is saved in `post_migrate`, before they start."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.apps import apps

@@ -1,7 +1,5 @@
 """Runs one module. Arguments: its name, PostgreSQL's URL, and Django's settings or null."""
 
-from __future__ import annotations
-
 import json
 import sys
 from importlib import import_module, invalidate_caches

@@ -1,7 +1,5 @@
 """What the Django applications have in common."""
 
-from __future__ import annotations
-
 from uuid import uuid4
 
 from django.contrib.auth.models import AbstractUser

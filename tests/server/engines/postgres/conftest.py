@@ -1,7 +1,5 @@
 """Real PostgreSQL servers for the tests of the postgres engine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

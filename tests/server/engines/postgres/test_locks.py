@@ -1,7 +1,5 @@
 """A node that freezes or vanishes at the worst moment must leave no lock in the database."""
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

@@ -3,8 +3,6 @@
 Contract tests run in a process of their own, so that one server is started for all of them.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -4,8 +4,6 @@ Most of these answers would need a restart or a recovery. So the tests imitate t
 that hide those of PostgreSQL in one database.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from namestore.errors import ConfigError, NoPostgres

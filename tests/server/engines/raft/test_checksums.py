@@ -1,7 +1,5 @@
 """Nodes notice that their states differ, and the one that differs from the majority stops."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any
 from unittest.mock import patch

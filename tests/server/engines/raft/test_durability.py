@@ -1,7 +1,5 @@
 """The log, the vote and snapshots survive crashes."""
 
-from __future__ import annotations
-
 import zlib
 
 import pytest

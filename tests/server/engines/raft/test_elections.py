@@ -1,7 +1,5 @@
 """Elections end with one leader, also in partial partitions."""
 
-from __future__ import annotations
-
 from tests.server.engines.raft.cluster import led_by_a
 
 

@@ -1,7 +1,5 @@
 """After an erasure, every node drops its log and purges its state, also if nothing else happens."""
 
-from __future__ import annotations
-
 from namestore.server.core.commands import Erase, encode_command
 from namestore.server.engines.raft.settings import Timing
 from tests.server.engines.raft.cluster import Cluster, led_by_a

@@ -1,7 +1,5 @@
 """Read replicas, and the conditions under which the leader removes or promotes a member."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from namestore.errors import InvalidRequest

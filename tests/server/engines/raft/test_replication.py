@@ -1,7 +1,5 @@
 """Followers converge on the log of the leader, whatever happens to the messages."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes find damage in their files while they run, and repair their logs."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from namestore.server.storage.wal_format import MARK

@@ -5,8 +5,6 @@ checksum has only 16 bits. Invariant: memory use depends on the bytes received, 
 length.
 """
 
-from __future__ import annotations
-
 import struct
 from zlib import crc32
 

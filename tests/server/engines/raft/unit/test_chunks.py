@@ -1,7 +1,5 @@
 """The window of a snapshot transfer, over a model of a link."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

@@ -1,7 +1,5 @@
 """When and where a peer is dialed again, and how often a thing is logged."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from unittest.mock import Mock, call

@@ -1,7 +1,5 @@
 """Early elections after the leader's host has refused a connection."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A thread hangs only if it does not run at all."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

@@ -1,7 +1,5 @@
 """The encoding of messages between nodes, and the refusal of invalid ones."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import suppress
 from typing import Any, get_args

@@ -1,7 +1,5 @@
 """The leader's view of one follower, and the messages in flight to it."""
 
-from __future__ import annotations
-
 from namestore.server.engines.raft.progress import FollowerProgress
 
 WIDE = (10**6, 100)

@@ -1,7 +1,5 @@
 """Changes of roles are logged at a bounded rate."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest
