@@ -1,12 +1,10 @@
 """Columns: messages for many calls have one list for each field, with one value for each call."""
 
 from collections.abc import Collection, Sequence
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-def without(column: Sequence[T], places: Collection[int]) -> Sequence[T]:
+def without[T](column: Sequence[T], places: Collection[int]) -> Sequence[T]:
     """Returns the values of a column, except those at some positions."""
     if not places:
         return column

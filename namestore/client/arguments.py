@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from math import ceil
-from typing import Any, Literal, TypeAlias, TypeVar, cast
+from typing import Any, Literal, cast
 
 from namestore.api.limits import REQUEST_ID_BYTES_MAX, SLUGS_MAX
 from namestore.api.request_ids import draw_request_id
@@ -17,11 +17,8 @@ from namestore.errors import (
 )
 from namestore.v1 import registry_pb2 as registry
 
-_T = TypeVar("_T")
-
-
-Seconds: TypeAlias = float | timedelta
-Ttl: TypeAlias = float | timedelta | Literal["default"]
+Seconds = float | timedelta
+Ttl = float | timedelta | Literal["default"]
 
 # `Registration.ttl_ms` of a name that does not expire.
 PERMANENT = -1
@@ -44,14 +41,14 @@ def seconds_of(duration: object, field: str, *, can_be_zero: bool = True) -> flo
     )
 
 
-def several(items: Iterable[_T], field: str = "names") -> list[_T]:
+def several[T](items: Iterable[T], field: str = "names") -> list[T]:
     """Returns the items as a list, and refuses one string. The caller's iterator runs here."""
     if isinstance(items, (str, bytes)) or not isinstance(cast("object", items), Iterable):
         raise InvalidRequest(f"{field} is one {type(items).__name__}; give a list", field=field)
     return list(items)
 
 
-def new_names(names: Iterable[_T], field: str = "names") -> list[_T]:
+def new_names[T](names: Iterable[T], field: str = "names") -> list[T]:
     """Like `several`, but also refuses a mapping."""
     refuse_mapping(names, field)
     return several(names, field)

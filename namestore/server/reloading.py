@@ -9,17 +9,14 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from namestore.errors import ConfigError
 from namestore.server.logs import get_logger
 
-T = TypeVar("T")
-
 _log = get_logger(__name__)
 
 
-class ReloadedFiles(Generic[T]):
+class ReloadedFiles[T]:
     """A value made from files, which are read again when they change. Thread-safe.
 
     While the files cannot be used, the previous value stays.

@@ -3,14 +3,11 @@
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-_Found = TypeVar("_Found")
 
 
-def eventually(
-    probe: Callable[[], _Found], what: str, timeout: float = 30.0, every: float = 0.05
-) -> _Found:
+def eventually[FoundT](
+    probe: Callable[[], FoundT], what: str, timeout: float = 30.0, every: float = 0.05
+) -> FoundT:
     """Returns the first true value of `probe()`. After `timeout` seconds, fails with `what`.
 
     The timeout only ends tests that hang.

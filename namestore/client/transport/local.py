@@ -49,7 +49,7 @@ class LocalNode(Protocol):
 
     def stream(
         self, method: Method, request: Any, timeout: float
-    ) -> AsyncGenerator[Message | None, None]:
+    ) -> AsyncGenerator[Message | None]:
         """Answers a streaming call. The message None only means that the call has started."""
         ...
 

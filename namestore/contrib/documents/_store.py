@@ -3,13 +3,12 @@
 import inspect
 from collections.abc import Awaitable, Mapping
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from namestore.contrib._claims import Swept
 from namestore.contrib.documents._errors import DocumentsSkipped
 from namestore.contrib.reconcile import Report
 
-T = TypeVar("T")
 Document = Mapping[str, Any]
 
 STAMP = "namestore_stamp"
@@ -37,6 +36,6 @@ def skipped_error(
     return error
 
 
-async def resolved(result: T | Awaitable[T]) -> T:
+async def resolved[T](result: T | Awaitable[T]) -> T:
     """Returns the result of a call to a blocking client, or awaits that of its asyncio twin."""
     return cast("T", await result if inspect.isawaitable(result) else result)

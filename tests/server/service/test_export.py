@@ -20,7 +20,7 @@ from tests.support.fake_engine import FakeEngine
 from tests.support.registry_driver import register
 
 WAIT = 30.0
-Pages = AsyncGenerator[pb.ExportResponse, None]
+Pages = AsyncGenerator[pb.ExportResponse]
 
 
 class Watched(FakeEngine):

@@ -381,7 +381,7 @@ class Faults:
 
 # Starts an operation, and calls the given function with the result when it ends.
 Wait = Callable[[Callable[[Any], None]], None]
-Work = Generator[Wait, Any, None]
+Work = Generator[Wait, Any]
 
 _PATIENCE_S = 6.0
 _TASKS_MAX = 3

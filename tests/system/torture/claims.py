@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from random import Random
-from typing import TypeVar
 from uuid import uuid4
 
 from namestore import NameRecord, NameStore
@@ -19,8 +18,6 @@ from namestore.errors import ClaimNotGranted, OutcomeUnknown, Unavailable
 from tests.support.callers import in_thread, note_record
 from tests.support.history import Ask, History, Said
 from tests.support.linearizability import Violation
-
-T = TypeVar("T")
 
 PREFIX = "user:c"
 
@@ -135,7 +132,7 @@ class _Caller:
             raise Violation(f"the row of {owner} has {name}, but the registry has {record}")
 
 
-def _answered(call: Callable[[], T]) -> T:
+def _answered[T](call: Callable[[], T]) -> T:
     """Repeats a call until the cluster answers it."""
     ends = time.monotonic() + _ANSWER_SECONDS_MAX
     while time.monotonic() < ends:

@@ -10,14 +10,12 @@ Invariant: a result counts only if every value that the function saw came from o
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from namestore.errors import InvalidRequest
 from namestore.server.core import keys
 from namestore.server.core.values import StateMeta
 from namestore.server.engines.postgres.tables import Fetched, Head, Row, Span
 
-T = TypeVar("T")
 Fetch = Callable[[Collection[bytes], Mapping[Span, int]], Fetched]
 
 _SPAN_ROWS_FIRST, _SPAN_GROWTH = 8, 16
@@ -107,7 +105,7 @@ class Prefetcher:
     def __init__(self) -> None:
         self._remembered: dict[bytes, bytes | None] = {}
 
-    def run(
+    def run[T](
         self,
         function: Callable[[PrefetchedView], T],
         last: Head,
@@ -150,7 +148,7 @@ class Prefetcher:
             "applied; send fewer names at once"
         )
 
-    def from_memory(self, function: Callable[[PrefetchedView], T], last: Head) -> T | None:
+    def from_memory[T](self, function: Callable[[PrefetchedView], T], last: Head) -> T | None:
         """Runs a function on the remembered policies. Returns None if it reads anything else."""
         wanted, remembered = _WantedKeys(), self._remembered
         result = function(PrefetchedView(Fetched(last, {}, {}), wanted, self._policies))

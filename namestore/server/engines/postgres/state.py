@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -39,7 +38,6 @@ from namestore.server.engines.postgres.prefetch import PrefetchedView, Prefetche
 from namestore.server.engines.postgres.tables import Fetched, Head, Span, Tables
 from namestore.server.logs import get_logger
 
-T = TypeVar("T")
 Position = tuple[int, int]
 
 _log = get_logger(__name__)
@@ -93,11 +91,11 @@ class PostgresState:
         """Checks the server of a connection that reads nothing. See `PostgresHosts.check`."""
         self._hosts.check(connection, self.tables.questions.ask(connection))
 
-    def read(self, connection: PostgresConnection, function: Callable[[PrefetchedView], T]) -> T:
+    def read[T](self, connection: PostgresConnection, function: Callable[[PrefetchedView], T]) -> T:
         """Runs a function without side effects on the present state."""
         return self._rounds.run(function, self._guessed_head(), partial(self._fetch, connection))
 
-    def read_from_memory(self, function: Callable[[PrefetchedView], T]) -> T | None:
+    def read_from_memory[T](self, function: Callable[[PrefetchedView], T]) -> T | None:
         """See `Prefetcher.from_memory`."""
         return self._rounds.from_memory(function, self._guessed_head())
 

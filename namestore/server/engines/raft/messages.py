@@ -10,7 +10,7 @@ their limits, or raises `MalformedMessage`.
 import random
 from collections.abc import Callable, Sequence
 from enum import IntEnum
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from msgspec import Meta, MsgspecError, Struct
 from msgspec.msgpack import Decoder, Encoder
@@ -40,8 +40,6 @@ _Sha256 = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _FileName = Annotated[str, Meta(pattern=r"\A(?!\.{1,2}\Z)[-.0-9A-Za-z_]{1,255}\Z")]
 # The name of a step, its beginning and its end, in microseconds since the commands arrived.
 _Step = tuple[Annotated[str, Meta(max_length=32)], _Uint, _Uint]
-
-T = TypeVar("T")
 
 
 class MalformedMessage(ValueError):
@@ -366,7 +364,7 @@ Message = (
 )
 
 
-def _checked(decode_body: Callable[[bytes], T]) -> Callable[[bytes], T]:
+def _checked[T](decode_body: Callable[[bytes], T]) -> Callable[[bytes], T]:
     def decode_checked(body: bytes) -> T:
         if len(body) > MESSAGE_BYTES_MAX:
             raise MalformedMessage(f"{len(body)} bytes exceed the limit of {MESSAGE_BYTES_MAX}")
