@@ -4,7 +4,8 @@
 // reader would miss is replaced by a sign: ␣ for a space, and its code for any other.
 
 // Invisible characters, and those of the signs themselves, so that no name can imitate a sign.
-const UNSEEN = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffc\u{13441}\u{13442}\u{16fe4}␣⟨⟩]/gu;
+const UNSEEN =
+  /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffc\u{13441}\u{13442}\u{16fe4}␣⟨⟩]/gu;
 // A single space between two words can be seen. One at the edge of a part cannot: a right-to-left
 // part shows its first space at its far end. Colons and slashes divide the parts.
 const STRAY_SPACE = /(?<=^|[ :/]) | (?=$|[ :/])/g;
