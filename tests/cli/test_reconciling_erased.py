@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from datetime import datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -39,8 +40,29 @@ def test_the_command_registers_no_row_until_the_table_is_exported_again(
     assert (result.exit_code, store.owners) == (1, {"user:ann": "a"})
     assert "Export the table again" in result.output
 
-    result = run_cli(store, *command, stdin=old.replace("marta,m\n", ""))
+    later = AFTER + timedelta(minutes=1)
+    new = old.replace("marta,m\n", "")
+    result = run_cli(store, *command, "--as-of", later.isoformat(), stdin=new)
     assert (result.exit_code, store.owners) == (0, {"user:ann": "a", "user:newcomer": "n"})
+
+
+@pytest.mark.parametrize("is_sharer", (False, True))
+@pytest.mark.parametrize("is_piped", (True, False))
+def test_an_old_export_that_looks_new_does_not_undo_an_erasure(
+    store: ObservedStore, tmp_path: Path, is_piped: bool, is_sharer: bool
+) -> None:
+    name, owner = ("ann", "s") if is_sharer else ("marta", "m")
+    store.names.databases.adopt([(f"user:{name}", owner)])
+    assert store.names.erase(owner)
+    store.holds("user:zoe", "z")  # a record that is newer than the erasure, and older than the file
+    before = store.records
+    old, copy = f"name,owner\nann,a\n{name},{owner}\n", tmp_path / "copy.csv"
+    copy.write_text(old)
+    result = run_cli(
+        store, "reconcile", "user:", "-" if is_piped else str(copy), "--fix", stdin=old
+    )
+    assert (result.exit_code, store.records) == (1, before)
+    assert "give --as-of" in result.output
 
 
 def test_an_erasure_between_reading_the_feed_and_the_history_counts(store: ObservedStore) -> None:

@@ -61,3 +61,23 @@ def test_a_name_that_was_granted_twice_after_a_copy_was_restored_is_found(tmp_pa
         (row,) = map(json.loads, verified.stdout.splitlines())
         owners = row["record"]["owner"], row["leader_record"]["owner"]
         assert (verified.returncode, row["name"], owners) == (1, "user:alice", ("ann", "bob"))
+
+
+@pytest.mark.full
+def test_a_node_that_has_missed_an_erasure_is_not_sent_to_a_wipe(tmp_path: Path) -> None:
+    with running_cluster(tmp_path / "cluster") as cluster:
+        with cluster.connect("n3", timeout=SERVE_SECONDS) as store:
+            assert store.register("user:marta", "m")
+            assert store.lookup("user:marta")  # n3 has applied it
+        cluster.stop("n3")
+        with cluster.connect("n1", "n2", timeout=SERVE_SECONDS) as store:
+            assert store.erase("m")
+
+        verified = _verify(cluster, cluster.config.node("n3").data_dir)
+        assert verified.returncode == 1
+        assert "until it has applied an erasure" in verified.stderr
+
+        cluster.start("n3")
+        cluster.wait_until_serving(timeout=SERVE_SECONDS)
+        verified = _verify(cluster)
+        assert (verified.returncode, "erasure" in verified.stderr) == (0, False)
