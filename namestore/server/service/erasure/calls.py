@@ -1,6 +1,6 @@
 """`Erase`: finds the rows with an owner's data, and proposes them step by step.
 
-The search reads a view like an export does, so other calls continue. `core/erasure_search.py` knows
+The search reads a view like an export does, so other calls continue. `search` knows
 the rows.
 
 Invariants: the call answers only after a whole view had no such row, and reports what stays in that
@@ -34,10 +34,15 @@ from namestore.server.core.commands import (
     encode_command,
     sent_by,
 )
-from namestore.server.core.erased_person import ErasedPerson
-from namestore.server.core.erased_scopes import ErasedScopes
 from namestore.server.core.erasure import mark_of
-from namestore.server.core.erasure_search import (
+from namestore.server.core.queries import decided_before, lookup
+from namestore.server.core.values import Outcome
+from namestore.server.engines.interface import Engine
+from namestore.server.rpc.requests import erase_command, erased_scopes, other_owners
+from namestore.server.rpc.responses import erased_step
+from namestore.server.service.erasure.person import ErasedPerson
+from namestore.server.service.erasure.scopes import ErasedScopes
+from namestore.server.service.erasure.search import (
     Found,
     SearchedFeed,
     refuse_during_rollout,
@@ -45,11 +50,6 @@ from namestore.server.core.erasure_search import (
     search,
     search_past,
 )
-from namestore.server.core.queries import decided_before, lookup
-from namestore.server.core.values import Outcome
-from namestore.server.engines.interface import Engine
-from namestore.server.rpc.requests import erase_command, erased_scopes, other_owners
-from namestore.server.rpc.responses import erased_step
 from namestore.server.service.export import Exports
 from namestore.server.service.pending import patience_s
 from namestore.server.service.policy_rollout import Proposer

@@ -14,7 +14,7 @@ deleted posts are not erased, but they make the erasure incomplete. A caller tha
 has decided what is Alice's, and so dismisses such a scope.
 
 Invariants: these steps release no held name. A name outside the scopes loses only its links to the
-erased posts. A post that still exists keeps its past; see `scoped_posts`.
+erased posts. A post that still exists keeps its past; see `posts`.
 """
 
 from collections import defaultdict
@@ -26,11 +26,11 @@ from msgspec.structs import asdict, replace
 
 from namestore.server.core import keys
 from namestore.server.core.commands import ERASED_ROWS_MAX, Erase, ExactErase
-from namestore.server.core.erased_person import ErasedPerson
 from namestore.server.core.erasure import names_and_owners, renames_in
 from namestore.server.core.queries import View, namespace_state, records, redirected
-from namestore.server.core.scoped_posts import Post, ScopedPosts
 from namestore.server.core.values import decode_chunk, decode_held_back, decode_policy
+from namestore.server.service.erasure.person import ErasedPerson
+from namestore.server.service.erasure.posts import Post, ScopedPosts
 
 # A name, with the owner that had it.
 _Past = tuple[str, str]

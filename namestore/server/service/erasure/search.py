@@ -1,7 +1,7 @@
 """Searches a view of the state for the keys that the steps of an erasure must change.
 
-No index leads from an owner to its past, so the search reads all of the past. `erasure` has the
-steps, and `erased_scopes` adds those for the person's deleted posts.
+No index leads from an owner to its past, so the search reads all of the past. `core/erasure.py` has
+the steps, and `scopes` adds those for the person's deleted posts.
 
 Invariants: a refusal comes before the first key, so it changes nothing. The cost grows with the
 state plus the number of owners, not with their product.
@@ -18,11 +18,11 @@ from namestore.api.names import shown
 from namestore.errors import BelongsToRow, ChangeUnderWay, InvalidRequest
 from namestore.server.core import keys
 from namestore.server.core.commands import Erase
-from namestore.server.core.erased_person import ErasedPerson, local_id
-from namestore.server.core.erased_scopes import ErasedScopes
 from namestore.server.core.erasure import PAST_PREFIXES, name_of_holding, names_and_owners
 from namestore.server.core.queries import View, history, namespaces, owned_rows, shared_records
 from namestore.server.core.values import Record, decode_holding, decode_pending, decode_record
+from namestore.server.service.erasure.person import ErasedPerson, local_id
+from namestore.server.service.erasure.scopes import ErasedScopes
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 # How many rows of the past a search takes at a time. A row can be a chunk of 256 events.
