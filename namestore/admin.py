@@ -28,7 +28,7 @@ from namestore.client.values.databases import (
     DatabaseReset,
     Sighting,
 )
-from namestore.client.values.names import EraseResult
+from namestore.client.values.names import EraseObstacle, EraseResult
 
 __all__ = [
     # Nodes
@@ -46,6 +46,7 @@ __all__ = [
     "Backup",
     # Erasing
     "EraseResult",
+    "EraseObstacle",
     # Databases
     "DatabaseCalls",
     "Adoption",

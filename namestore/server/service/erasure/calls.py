@@ -1,7 +1,7 @@
 """`Erase`: finds the rows with an owner's data, and proposes them step by step.
 
 The search reads a view like an export does, so other calls continue. `search` knows
-the rows.
+the rows, and `verdict` decides whether the erasure is complete.
 
 Invariants: the call answers only after a whole view had no such row, and reports what stays in that
 view. An error says "not applied" only if no step was.
@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from itertools import batched
+from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from namestore.api.limits import EXAMPLES_MAX, SCOPES_MAX
 from namestore.errors import (
     BelongsToRow,
     ChangeUnderWay,
@@ -34,12 +34,12 @@ from namestore.server.core.commands import (
     encode_command,
     sent_by,
 )
-from namestore.server.core.erasure import mark_of
 from namestore.server.core.queries import decided_before, lookup
-from namestore.server.core.values import Outcome
+from namestore.server.core.values import Outcome, Verdict
 from namestore.server.engines.interface import Engine
-from namestore.server.rpc.requests import erase_command, erased_scopes, other_owners
+from namestore.server.rpc.requests import erase_command, erased_scopes, kept, other_owners
 from namestore.server.rpc.responses import erased_step
+from namestore.server.service.erasure.marks import Subject, mark_of
 from namestore.server.service.erasure.person import ErasedPerson
 from namestore.server.service.erasure.scopes import ErasedScopes
 from namestore.server.service.erasure.search import (
@@ -50,6 +50,7 @@ from namestore.server.service.erasure.search import (
     search,
     search_past,
 )
+from namestore.server.service.erasure.verdict import judge
 from namestore.server.service.export import Exports
 from namestore.server.service.pending import patience_s
 from namestore.server.service.policy_rollout import Proposer
@@ -66,8 +67,18 @@ _STEP_S_MAX = 5.0
 _PURGED_POLL_S = _SETTLED_POLL_S = 0.1
 _BUSY_POLL_S = 0.25
 
-# The steps that are proposed together, each with the erased owner for which it works.
-_Proposal = Sequence[tuple[str, Erase]]
+
+class _Proposal(NamedTuple):
+    """The steps that are proposed together.
+
+    Attributes:
+        found: The owners whose own data these steps erase, and the given scopes that are not empty.
+        shared_keys: The keys of those names that the row of another person keeps.
+    """
+
+    steps: Sequence[Erase] = ()
+    found: frozenset[Subject] = frozenset()
+    shared_keys: frozenset[bytes] = frozenset()
 
 
 class Erasures:
@@ -114,6 +125,8 @@ class Erasures:
                 other_owners(request),
                 erased_scopes(request),
                 row_is_gone=request.row_is_gone,
+                if_exists=request.if_exists,
+                keep=kept(request),
                 may_read=may_read,
             )
             finder = _Finder(self._proposer, person)
@@ -164,9 +177,12 @@ class _Erasure:
         self._finder = finder
         self._clock = clock
         self._deadline = clock() + timeout
+        self._marked: set[Subject] = set()
         self._released = 0
+        self._kept_by_others = 0
         self._erased_holdings = 0
         self._erased_namespaces: set[str] = set()
+        self._has_erased = False
         self.has_begun = False
 
     async def run_patiently(self) -> pb.EraseResponse:
@@ -182,13 +198,21 @@ class _Erasure:
         """Searches and erases until nothing is left."""
         for _ in range(_SEARCHES_MAX):
             if (final := await self._search_whole_view()) is not None:
-                response = self._finder.report
-                response.revision = final.revision
-                response.released = self._released
-                response.erased_holdings = self._erased_holdings
-                response.erased_namespaces.extend(sorted(self._erased_namespaces))
-                return response
+                return self._answer(final.revision)
         raise Overloaded("the owner keeps getting new names; stop its application first")
+
+    def _answer(self, revision: int) -> pb.EraseResponse:
+        """Adds this attempt's work to the verdict."""
+        answer = self._finder.report
+        answer.revision = revision
+        answer.released = self._released
+        answer.kept_by_others = self._kept_by_others
+        answer.erased_holdings = self._erased_holdings
+        answer.erased_namespaces.extend(sorted(self._erased_namespaces))
+        has_owner = len(answer.owners_not_found) < len(self._finder.person.last_steps)
+        has_posts = self._has_erased or answer.past_kept or answer.still_held
+        answer.found_nothing = not (has_owner or has_posts)
+        return answer
 
     async def _search_whole_view(self) -> Outcome | None:
         """Like `_search`, but it waits while the node is busy, once it has erased something.
@@ -210,26 +234,26 @@ class _Erasure:
         proposals = self._exports.pages(self._finder.proposals, self._seconds())
         async with aclosing(proposals):
             async for proposal in proposals:
-                if proposal and await self._propose(proposal):
+                if proposal.steps and await self._propose(proposal):
                     return None  # an earlier attempt has completed it; the next view shows the rest
-                is_clean = is_clean and not proposal
+                is_clean = is_clean and not proposal.steps
         if not is_clean:
             return None
         # The first owner comes last, so that its last step stands for the whole erasure.
-        last_steps = reversed(self._finder.person.last_steps.items())
+        last_steps = reversed(self._finder.person.last_steps.values())
         final = None
         for some in batched(last_steps, ERASED_ROWS_MAX, strict=False):
-            final = await self._propose(some)
+            final = await self._propose(_Proposal(some))
         return final
 
     async def _propose(self, proposal: _Proposal) -> Outcome | None:
         """Takes steps. Returns the final outcome if a step's owner is completely erased."""
-        steps = [step for _, step in proposal]
+        steps = proposal.steps
         state_keys = [key for step in steps for key in step.state_keys]
         await self._check_names_again(steps)
-        finder = self._finder
-        unmarked = {owner for owner, step in proposal if step.state_keys} - finder.marked
-        marks = [mark_of(finder.person.last_steps[owner]) for owner in sorted(unmarked)]
+        person = self._finder.person
+        last_step = person.last_steps[person.first_owner]
+        marks = [mark_of(each, last_step) for each in sorted(proposal.found - self._marked)]
         encoded = [*map(encode_command, marks), *map(encode_command, steps)]
         had_begun, self.has_begun = self.has_begun, True
         try:
@@ -239,13 +263,13 @@ class _Erasure:
         except Unavailable:
             self.has_begun = had_begun  # these steps were certainly not applied
             raise
-        finder.marked |= unmarked
+        self._marked |= proposal.found
         final = None
         for step, decision in zip(steps, decisions[len(marks) :], strict=True):
             released, outcome = erased_step(decision)
             self._released += released
             if outcome is None:
-                self._count(step.state_keys)
+                self._count(step, decision, proposal)
             final = outcome or final
         return final
 
@@ -266,9 +290,12 @@ class _Erasure:
             check = partial(_refuse_names_of_rows, names)
             await self._proposer.read_in_thread(check, self._deadline)
 
-    def _count(self, state_keys: Sequence[bytes]) -> None:
+    def _count(self, step: Erase, decision: Sequence[Outcome], proposal: _Proposal) -> None:
         """Notes for the answer what a step has erased."""
-        for key in state_keys:
+        self._has_erased = True
+        for key, outcome in zip(step.state_keys, decision, strict=True):
+            if key in proposal.shared_keys and outcome.verdict is Verdict.RELEASED:
+                self._kept_by_others += 1
             if key[:1] == keys.HOLDING_PREFIX:
                 self._erased_holdings += 1
             if key[:1] in (keys.NAME_PREFIX, keys.HOLDING_PREFIX):
@@ -290,8 +317,6 @@ class _Finder:
 
     Attributes:
         person: What to erase.
-        marked: The owners of which this attempt or an earlier one has erased something; see
-            `mark_of`.
         report: What the last view without steps says: all of the answer but this attempt's work.
     """
 
@@ -299,49 +324,51 @@ class _Finder:
         self._proposer = proposer
         self._feed = SearchedFeed()
         self.person = person
-        self.marked: set[str] = set()
         self.report = pb.EraseResponse()
 
     def proposals(self, view: StateView) -> Iterator[_Proposal]:
-        """Yields the steps of each proposal: none if a part of the search has found none."""
-        format_ = self._proposer.format
-        results = self._search(view, format_)
-        for part in batched(results, _RESULTS_AT_ONCE, strict=False):
+        """Yields each proposal. It has no steps if a part of the search has found none."""
+        scopes = ErasedScopes(view, self.person, self._proposer.format)
+        used_scopes = [each for each in self.person.given_scopes if not scopes.is_empty(each)]
+        for part in batched(self._search(view, scopes), _RESULTS_AT_ONCE, strict=False):
             found = [each for each in part if each is not None]
             if not found:
-                yield ()
+                yield _Proposal()
             for some in batched(found, ERASED_ROWS_MAX, strict=False):  # each has one key
-                yield self._proposal(some, format_)
+                yield self._proposal(some, used_scopes, scopes.format)
 
-    def _proposal(self, found: Iterable[Found], format_: int) -> _Proposal:
+    def _proposal(
+        self, found: Iterable[Found], used_scopes: Iterable[str], format_: int
+    ) -> _Proposal:
         """Joins the keys of each owner in one step."""
         keys_of: dict[str, list[bytes]] = defaultdict(list)
         for_posts = []
-        for owner, work in found:
-            if isinstance(work, bytes):
-                keys_of[owner].append(work)
-            else:
-                for_posts.append((owner, work))
-        proposal = []
+        shared_keys = set()
+        for owner, work, is_shared in found:
+            if not isinstance(work, bytes):
+                for_posts.append(work)
+                continue
+            keys_of[owner].append(work)
+            if is_shared:
+                shared_keys.add(work)
+        steps = []
         for owner, state_keys in keys_of.items():
             step = replace(self.person.last_steps[owner], state_keys=tuple(state_keys))
             if format_ >= 2:
                 step = ExactErase(**asdict(step), row_is_gone=self.person.row_is_gone)
-            proposal.append((owner, step))
-        return [*proposal, *for_posts]
+            steps.append(step)
+        subjects: list[Subject] = [("owner", owner) for owner in keys_of]
+        subjects += [("scope", scope) for scope in used_scopes]
+        return _Proposal([*steps, *for_posts], frozenset(subjects), frozenset(shared_keys))
 
-    def _search(self, view: StateView, format_: int) -> Iterator[Found | None]:
+    def _search(self, view: StateView, scopes: ErasedScopes) -> Iterator[Found | None]:
         person = self.person
-        scopes = ErasedScopes(view, person, format_)
-        completed = set()
-        for owner, last_step in person.last_steps.items():
-            if owner not in self.marked and any(decided_before(view, mark_of(last_step))):
-                self.marked.add(owner)
-            if any(decided_before(view, last_step)):
-                completed.add(owner)
+        is_retry = False
+        for last_step in person.last_steps.values():
+            is_retry = is_retry or any(decided_before(view, last_step))
             yield None
         # The last steps follow a view in which nothing was left of any owner.
-        if completed:
+        if is_retry:
             # A retry erases nothing more, even if an owner has a new row. But it must report what
             # stays, as the first answer did.
             yield from (None for _ in search_past(view, person, scopes, self._feed))
@@ -353,36 +380,5 @@ class _Finder:
                 yield found
             if not is_clean:
                 return
-        report = self.report = pb.EraseResponse()
-        yield from _report_what_stays(scopes, report)
-        if self.marked or report.past_kept or report.still_held:
-            report.found_nothing = False
-        elif not completed:  # else a node of an older release may have erased without a mark
-            report.found_nothing = True
-        if len(person.last_steps) > 1:
-            unmarked = (owner for owner in person.last_steps if owner not in self.marked)
-            report.owners_not_found.extend(unmarked)
-
-
-def _report_what_stays(scopes: ErasedScopes, report: pb.EraseResponse) -> Iterator[None]:
-    """Fills in what stays in the scopes, after a search. Yields wherever the caller may pause."""
-    for post in scopes.shown_posts():
-        if post is not None:
-            report.past_kept += 1
-            examples = report.past_kept_examples
-            if len(examples) < EXAMPLES_MAX and post.name not in examples:
-                examples.append(post.name)
-        yield None
-    report.complete = not report.past_kept
-    for name in scopes.held_names():
-        if name is not None:
-            report.still_held += 1
-            if report.still_held <= EXAMPLES_MAX:
-                report.still_held_examples.append(name)
-        yield None
-    unsearched = set()
-    for scope in scopes.unsearched():
-        if scope is not None:
-            unsearched.add(scope)
-        yield None
-    report.unsearched_scopes.extend(sorted(unsearched)[:SCOPES_MAX])
+        self.report = pb.EraseResponse()
+        yield from judge(view, person, scopes, self.report)

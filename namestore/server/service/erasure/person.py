@@ -57,6 +57,8 @@ class ErasedPerson:
         other_owners: The person's further owners.
         scopes: The scopes that the caller has named, such as "post:17/".
         row_is_gone: Whether the names of rows may be released.
+        if_exists: Whether the erasure can be complete although the first owner is not found.
+        keep: The scopes and the earlier owners that are meant to stay.
         may_read: Returns whether the caller may read the history of a name.
 
     Attributes:
@@ -73,6 +75,8 @@ class ErasedPerson:
         scopes: Sequence[str] = (),
         *,
         row_is_gone: bool = False,
+        if_exists: bool = False,
+        keep: Iterable[str] = (),
         may_read: Callable[[str], bool] = lambda _name: True,
     ) -> None:
         owners = list(dict.fromkeys((command.owner, *other_owners)))
@@ -80,6 +84,10 @@ class ErasedPerson:
         self.namespace = command.namespace
         self.given_scopes = frozenset(scopes)
         self.row_is_gone = row_is_gone
+        self.if_exists = if_exists
+        self.kept_owners = frozenset(keep)
+        # Names are stored in NFC, and owners as they were given.
+        self.kept_scopes = {unicodedata.normalize("NFC", each) for each in self.kept_owners}
         self.may_read = may_read
         self.last_steps = _last_steps(command, owners, scopes)
         self.own_scopes = {scope: owner for owner in owners for scope in _own_scopes(owner)}

@@ -10,8 +10,7 @@ The steps also end the hold-backs of these names, because a hold-back contains t
 only keep strangers out, and a stranger writes no posts in Alice's scope.
 
 If Alice is the owner eu.users.17, the scope 17 is only *possible*: it may be that of a project. Its
-deleted posts are not erased, but they make the erasure incomplete. A caller that gives a namespace
-has decided what is Alice's, and so dismisses such a scope.
+deleted posts are not erased, but they make the erasure incomplete, unless the caller *keeps* it.
 
 Invariants: these steps release no held name. A name outside the scopes loses only its links to the
 erased posts. A post that still exists keeps its past; see `posts`.
@@ -34,6 +33,8 @@ from namestore.server.service.erasure.posts import Post, ScopedPosts
 
 # A name, with the owner that had it.
 _Past = tuple[str, str]
+# The kinds of keys whose first byte is followed by a name.
+_KINDS_BY_NAME = (keys.NAME_PREFIX, keys.HOLDING_PREFIX, keys.HELD_BACK_PREFIX)
 
 
 class ErasedScopes:
@@ -48,7 +49,7 @@ class ErasedScopes:
     def __init__(self, view: View, person: ErasedPerson, format_: int) -> None:
         self._view = view
         self._person = person
-        self._format = format_
+        self.format = format_
         self._has_scopes: dict[str, bool] = {}
         self._posts = ScopedPosts(view)
         # The names of deleted posts in a history or the feed, or in a possible scope's hold-backs.
@@ -63,10 +64,10 @@ class ErasedScopes:
         return author if author is not None and self._is_scoped(namespace) else None
 
     def may_cover(self, name: str) -> bool:
-        """Whether a name is in one of the scopes, or in a possible one that is not dismissed."""
+        """Whether a name is in one of the scopes, or in a possible one that is not kept."""
         namespace, scope = _namespace_and_scope(name)
-        is_possible = scope in self._person.possible_scopes and not self._person.namespace
-        if is_possible and self._is_scoped(namespace):
+        is_kept = f"{namespace}:{scope}" in self._person.kept_scopes
+        if scope in self._person.possible_scopes and not is_kept and self._is_scoped(namespace):
             return True
         return self.author_of(name) is not None
 
@@ -99,7 +100,7 @@ class ErasedScopes:
                 self._shown.add((name, owner))
         for author, posts in by_author.items():
             step = replace(self._person.last_steps[author], state_keys=(key,))
-            if self._format < 2:
+            if self.format < 2:
                 yield from ((author, each) for each in _steps_of_format_1(step, value, posts))
                 continue
             for some in batched(sorted(posts), ERASED_ROWS_MAX, strict=False):
@@ -119,27 +120,36 @@ class ErasedScopes:
                 yield post._replace(name=name)  # its last name may be outside the scopes
             yield None
 
-    def held_names(self) -> Iterator[str | None]:
-        """Yields the names in the scopes that are held, and None after each scope."""
+    def held_names(self) -> Iterator[tuple[str, str] | None]:
+        """Yields each held name in a scope that is not kept, after its scope.
+
+        It also yields None for each namespace and scope that it reads.
+        """
         prefixes = set(self._person.given_scopes)
         for key, _ in self._view.scan(keys.NAME_COUNT_PREFIX, keys.NAME_COUNT_PREFIX):
             namespace = key[1:].decode()
             if self._person.own_scopes and self._is_scoped(namespace):
                 prefixes.update(f"{namespace}:{scope}" for scope in self._person.own_scopes)
             yield None
-        for prefix in sorted(prefixes):
+        for prefix in sorted(prefixes - self._person.kept_scopes):
             for record in records(self._view, prefix):
-                yield record.name
+                yield prefix, record.name
             yield None
+
+    def is_empty(self, scope: str) -> bool:
+        """Whether a scope such as post:17/ has no name, no history and no hold-back."""
+        starts = (kind + scope.encode() for kind in _KINDS_BY_NAME)
+        return not any(any(self._view.scan(start, start)) for start in starts)
 
     def unsearched(self) -> Iterator[str | None]:
         """Yields the possible scopes that have names, a history or hold-backs, such as post:17/.
 
-        They may repeat. It yields None for each other scope or namespace that it reads.
+        They may repeat. It yields None for each other scope or namespace that it reads, and for
+        each scope that is kept.
         """
         if not self._person.possible_scopes:
             return
-        for kind in (keys.NAME_PREFIX, keys.HOLDING_PREFIX, keys.HELD_BACK_PREFIX):
+        for kind in _KINDS_BY_NAME:
             for namespace in _namespaces(self._view, kind):
                 yield None
                 if not self._is_scoped(namespace):
@@ -147,7 +157,7 @@ class ErasedScopes:
                 for scope in self._person.possible_scopes:
                     prefix = f"{namespace}:{scope}"
                     start = kind + prefix.encode()
-                    is_left_out = self.author_of(prefix) is None
+                    is_left_out = self.may_cover(prefix) and self.author_of(prefix) is None
                     yield prefix if is_left_out and any(self._view.scan(start, start)) else None
 
     def _other_ends(self, key: bytes, value: bytes) -> Iterator[tuple[str, str | None]]:

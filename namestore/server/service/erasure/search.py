@@ -32,10 +32,14 @@ _BYTES_PER_PAUSE = 4096
 
 
 class Found(NamedTuple):
-    """Work for one of the erased owners: a key with its data, or a whole step for its posts."""
+    """Work for one of the erased owners: a key with its data, or a whole step for its posts.
+
+    `is_shared` says that the key is that of a name which the row of another person keeps.
+    """
 
     owner: str
     work: bytes | Erase
+    is_shared: bool = False
 
 
 @dataclass(slots=True)
@@ -98,17 +102,20 @@ def search(
 
     # All names are checked before the first is released, so that a refusal changes nothing.
     held = []
+    shared = set()
     for record in _search_names(view, person):
         if record is not None:
             for owner in _owners_of(record, person):
                 if not person.row_is_gone:
                     refuse_name_of_row(record, owner)
                 held.append((record.name, owner))
+                if any(row.owner not in person.last_steps for row in record.rows):
+                    shared.add(record.name)
         yield None
     if not feed.revision:  # otherwise an earlier search has checked this, and has erased the past
         yield from _refuse_earlier_owner(view, person, held)
     if held:
-        yield from (Found(owner, keys.name_key(name)) for name, owner in held)
+        yield from (Found(owner, keys.name_key(name), name in shared) for name, owner in held)
     else:
         yield from search_past(view, person, scopes, feed)
 
@@ -149,22 +156,25 @@ def _refuse_earlier_owner(
     A table gets UUIDs, and Alice's name is handed over from her serial id. Her older names stay in
     the history under that id. Only the hand-over links the two owners, and erasing the UUID removes
     it. But a hand-over can also be a transfer between two people, so the caller must decide: it
-    gives both owners, or a namespace.
+    gives both owners, or keeps the earlier one.
 
     `held` has the names that the owners hold now. This yields wherever the caller may pause.
     """
     uuids = set(filter(_UUID.fullmatch, person.last_steps))
-    if person.namespace or not uuids:
+    if not uuids:
         return
     names = {name for name, owner in held if owner in uuids}
     for row in _containing(person.texts, view.scan(keys.HOLDING_PREFIX, keys.HOLDING_PREFIX)):
-        if row is not None and decode_holding(row[1]).owner in uuids:
-            names.add(name_of_holding(row[0]))
+        if row is not None:
+            name, owner = name_of_holding(row[0]), decode_holding(row[1]).owner
+            if owner in uuids and person.owns(name, owner):
+                names.add(name)
         yield None
+    decided = {*person.last_steps, *person.kept_owners}
     for name in sorted(names):
         for earlier, later in pairwise(history(view, name, sys.maxsize)):
             is_handed_over = earlier.create_revision == later.create_revision
-            is_left_out = local_id(earlier.owner) and earlier.owner not in person.last_steps
+            is_left_out = local_id(earlier.owner) and earlier.owner not in decided
             if is_handed_over and later.owner in uuids and is_left_out:
                 raise _lacks_owner(earlier.owner if person.may_read(name) else None)
         yield None
@@ -175,8 +185,8 @@ def _lacks_owner(owner: str | None) -> InvalidRequest:
     other = "an owner that the right read would show" if owner is None else shown(owner)
     return InvalidRequest(
         f"the erasure is refused, because this owner has got a name from {other}. If that is the "
-        "same person, as after a switch to UUIDs, give both owners. If it is not, erase each of "
-        "the person's namespaces with --namespace (namespace)",
+        "same person, as after a switch to UUIDs, give both owners. If it is not, give the earlier "
+        "owner to --keep (keep)",
         field="owner",
     )
 
