@@ -467,6 +467,22 @@ test("find returns what the query of its own model does, and no write returns mo
   assert.equal(await Member.names().find({ username }), null);
 });
 
+for (const [kind, _id] of Object.entries({
+  "a UUID": { type: Schema.Types.UUID, default: () => crypto.randomUUID() },
+  "shown as a text": { type: Schema.Types.ObjectId, auto: true, get: (id) => id?.toString() },
+})) {
+  test(`the result of find is a key if its _id is ${kind}`, async () => {
+    const Member = await modelOf(schemaOf({ _id, username: String }));
+    const [username, renamed] = [name(), name()];
+    await Member.create({ username });
+    const found = await Member.names().find({ username });
+    await Member.names().set(found, { username: renamed });
+    await held({ [username]: false, [renamed]: true });
+    await Member.names().delete(found);
+    await held({ [renamed]: false });
+  });
+}
+
 test("a refused sign-up has an error at each refused path", async () => {
   const Both = await modelOf(schemaOf({ a: String, b: String }, { a: "user", b: "post" }));
   const names = { a: name(), b: name() };
