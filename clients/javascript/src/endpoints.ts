@@ -100,6 +100,13 @@ export class Endpoints {
     if (!failure.problem) endpoint.status = undefined;
   }
 
+  /** Returns whether a node serves calls, by its last status. If so, asks for the status again. */
+  stillServes(endpoint: Endpoint): boolean {
+    if (!endpoint.isReady) return false;
+    if (!endpoint.probe) this.#probe(endpoint);
+    return true;
+  }
+
   /** Renews the statuses that are old. A busy client does not wait for them. */
   async #compare(timeoutMs: number): Promise<void> {
     const disagree = this.#conflict() !== undefined;

@@ -518,14 +518,18 @@ export interface components {
             policyReason?: string;
             policyDetails?: components["schemas"]["PolicyDetails"];
             redirect?: components["schemas"]["NameRecord"];
+            obstacles?: ("OWNER_NOT_FOUND" | "STILL_HELD" | "UNSEARCHED_SCOPE" | "OLD_FORMAT" | "USED_REQUEST_ID")[];
             ownersNotFound?: string[];
+            scopesNotFound?: string[];
             released?: string;
+            keptByOthers?: string;
             erasedHoldings?: string;
             erasedNamespaces?: string[];
             pastKept?: string;
             pastKeptExamples?: string[];
             stillHeld?: string;
             stillHeldExamples?: string[];
+            heldScopes?: string[];
             unsearchedScopes?: string[];
             namespace?: components["schemas"]["Namespace"];
             conflicts?: components["schemas"]["PolicyConflict"][];
@@ -568,9 +572,12 @@ export interface components {
         };
         EraseResponse: {
             complete?: boolean;
+            obstacles: ("OWNER_NOT_FOUND" | "STILL_HELD" | "UNSEARCHED_SCOPE" | "OLD_FORMAT" | "USED_REQUEST_ID")[];
             foundNothing?: boolean;
             ownersNotFound: string[];
+            scopesNotFound: string[];
             released: string;
+            keptByOthers: string;
             erasedHoldings: string;
             erasedNamespaces: string[];
             revision: string;
@@ -578,6 +585,7 @@ export interface components {
             pastKeptExamples: string[];
             stillHeld: string;
             stillHeldExamples: string[];
+            heldScopes: string[];
             unsearchedScopes: string[];
         };
         OtherClaimRequest: {
@@ -1361,6 +1369,8 @@ export interface operations {
                     namespace?: string | null;
                     rowIsGone?: boolean | null;
                     scopes?: string[] | null;
+                    ifExists?: boolean | null;
+                    keep?: string[] | null;
                     purge?: boolean | null;
                 };
             };

@@ -34,6 +34,10 @@ export class State {
   readonly claims = new Map<string, OpenClaim>();
   /** The requests that were answered, by their idempotency key. */
   readonly answered = new Map<string, { request: string; answer: object }>();
+  /** The records whose owners no longer have the name, oldest first. */
+  past: (NameRecord & { toTime: string; endRevision: string })[] = [];
+  /** The owners and scopes that erasures have found, each with that erasure's namespace. */
+  marks: { subject: string; namespace: string }[] = [];
   readonly #holdings = new Map<string, Holding>();
   /** The row that last gave each name up, with its spelling. */
   readonly #former = new Map<string, Sharer>();
@@ -43,6 +47,12 @@ export class State {
 
   clear(): void {
     for (const each of [this.claims, this.answered, this.#holdings, this.#former]) each.clear();
+    this.past = [];
+    this.marks = [];
+  }
+
+  get revision(): string {
+    return String(this.#revision);
   }
 
   spell(text: string): Spelled {
@@ -72,6 +82,7 @@ export class State {
       ...(ttlMs && { expireTime: new Date(now + ttlMs).toISOString() }),
       ...fields,
     };
+    this.#end(name);
     this.#holdings.set(name, { record, marks: [] });
     return record;
   }
@@ -79,12 +90,22 @@ export class State {
   /** Replaces the record of a name that is held. */
   put(changed: NameRecord): NameRecord {
     const record = { ...changed, modRevision: String(++this.#revision) };
-    this.#holding(record.name).record = record;
+    const holding = this.#holding(record.name);
+    if (holding.record.owner !== record.owner) this.#end(record.name);
+    holding.record = record;
     return record;
   }
 
   remove(name: string): void {
+    this.#end(name);
     this.#holdings.delete(name);
+  }
+
+  /** Adds the present holder of a name to the past, if it has one. */
+  #end(name: string): void {
+    const record = this.#holdings.get(name)?.record;
+    const toTime = new Date().toISOString();
+    if (record) this.past.push({ ...record, toTime, endRevision: String(++this.#revision) });
   }
 
   /** Takes a name from an owner's row in one database, or in all. It passes to the next row. */
