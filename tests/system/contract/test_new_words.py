@@ -14,6 +14,15 @@ from tests.support.served_node import registry, served_node
 
 USERNAME, EMAIL, EXACT = {"preset": "username"}, {"preset": "email"}, {"profile": "exact"}
 POSTS = {"preset": "slug", "scoped": True}
+FOR_NO_ADDRESS = (
+    *("*@a.example/", "'*@a.example'", r"^.*@a\.example$", ".*@a.example", "*@example"),
+    *("*@https://a.example", "*@a.example.", "*@a.example\u200b", "*@xn--*/", "*@*@a.example"),
+)
+FOR_ADDRESSES = (
+    *("*@a.example", "*@*.A.example", "puma*", "*.ru", "*casino*", "bot??@*", "*+*@*", "*@163.*"),
+    *("*@xn--*", "*@*.xn--*", "*@xn--bcher-kva.example", "*@bücher.example", "*@*שלום*"),
+    *("*@a?example", "ann?a.example", "*@*.??", "*иван*"),
+)
 
 
 @pytest.fixture(scope="module")
@@ -44,6 +53,7 @@ def accepts(names: NameStore, namespace: str, fields: dict[str, Any], *words: st
         ({"profile": "username", "reserved_shipped": True}, ("/admin",), ("*[bot]",)),
         (POSTS, ("ann/hello", "hello/"), (".htaccess",)),
         (EMAIL, ("{}:*@a.example", "*@a.example, *@b.example"), ("a|b@a.example",)),
+        (EMAIL, FOR_NO_ADDRESS, FOR_ADDRESSES),
     ),
 )
 def test_a_word_is_refused_unless_the_policy_gives_it_a_meaning(
@@ -54,6 +64,22 @@ def test_a_word_is_refused_unless_the_policy_gives_it_a_meaning(
         assert not accepts(names, namespace, fields, word.format(namespace)), word
     assert names.get_namespace(namespace).policy is None
     assert accepts(names, namespace, fields, *accepted)
+
+
+def test_a_pattern_can_be_for_the_domains_that_allow_any_dots(names: NameStore) -> None:
+    assert not accepts(names, new_namespace(), {"profile": "email"}, "*..*@*")
+    any_dots = {"profile": "email", "email_any_dots_domains": ["a.example"]}
+    assert accepts(names, new_namespace(), any_dots, "*..*@*")
+
+
+def test_one_refusal_names_all_words(names: NameStore) -> None:
+    namespace = new_namespace()
+    assert accepts(names, namespace, USERNAME, "@kept")
+    assert names.register(f"{namespace}:marta")
+    refused = [f"~{number:04}" for number in range(RESERVED_WORDS_MAX - 2)]
+    with pytest.raises(InvalidRequest) as raised:
+        names.put_namespace(namespace, policy_from(USERNAME | {"reserved": ["acme", *refused]}))
+    assert str(raised.value).endswith("remove " + ", ".join(map(repr, refused)))
 
 
 def test_a_held_name_can_be_reserved_in_its_group_and_outlasts_its_holder(names: NameStore) -> None:
@@ -81,7 +107,7 @@ def test_a_held_name_is_not_reserved_with_its_scope(names: NameStore) -> None:
         (USERNAME, ("@acme", "Coca Cola", "https://a.example/puma"), ("*.js", "x", ".htaccess")),
         (USERNAME | {"characters": "a-z"}, ("c++",), ("log-in", "Nestl\u00e9", "B?t*")),
         (EXACT | {"scoped": True}, ("ann/hello",), ("/admin", "docs?api", "@acme")),
-        (EMAIL, ("*@a.example, *@b.example",), ("*@a.example", "puma*", "ann@b.example")),
+        (EMAIL, ("*@a.example, *@b.example", *FOR_NO_ADDRESS), ("ann@b.example", *FOR_ADDRESSES)),
     ),
 )
 def test_a_new_word_of_a_namespace_in_use_must_match_a_name(
