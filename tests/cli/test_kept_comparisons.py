@@ -7,10 +7,14 @@ import pytest
 from namestore import testing
 from namestore.contrib.reconcile import reconcile
 from tests.cli.conftest import Run
+from tests.cli.test_reconciling_cost import AFTER, BEFORE, EXPORTED, set_clock
 from tests.support.observed_store import ObservedStore
 
 ROWS = "name,owner\nann,1\nbob,2\ncy,3\n"
-FIX = ("reconcile", "user", "-", "--database", "eu", "--fix")
+OLDER_ROWS = "name,owner\nann,1\nbob,2\n"
+DRY_RUN = ("reconcile", "user", "-", "--database", "eu")
+FIX = (*DRY_RUN, "--fix")
+OF_EXPORT = ("--as-of", EXPORTED.isoformat())
 
 
 def kept(store: ObservedStore, label: str) -> tuple[int, int, int]:
@@ -59,3 +63,51 @@ def test_a_label_appears_with_its_first_sweep(run: Run, store: ObservedStore) ->
     store.names.databases.report("eu", "db", swept=True)
     assert "first sweep" not in run(*FIX, stdin=ROWS).stderr
     assert kept(store, "eu") == (3, 3, 0)
+
+
+@pytest.fixture
+def warned(run: Run, store: ObservedStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After the time `EXPORTED`, a dry run has found that the last row of `ROWS` lacks its name."""
+    set_clock(monkeypatch, BEFORE)
+    store.names.databases.report("eu", "db", swept=True)
+    run(*FIX, stdin=OLDER_ROWS)
+    set_clock(monkeypatch, AFTER)
+    run(*DRY_RUN, *OF_EXPORT, stdin=ROWS)
+    assert kept(store, "eu") == (3, 2, 1)
+
+
+@pytest.mark.usefixtures("warned")
+@pytest.mark.parametrize("as_of", (OF_EXPORT, ()))
+@pytest.mark.parametrize("command", (DRY_RUN, FIX))
+@pytest.mark.parametrize("rows", (OLDER_ROWS, "name,owner\nann,1\n", f"{OLDER_ROWS}ann,1\n"))
+def test_an_older_file_ends_no_warning(
+    run: Run, store: ObservedStore, command: tuple[str, ...], as_of: tuple[str, ...], rows: str
+) -> None:
+    result = run(*command, *as_of, stdin=rows)
+    assert kept(store, "eu") == (3, 2, 1)
+    assert "give --as-of" in result.stderr
+
+
+@pytest.mark.usefixtures("warned")
+@pytest.mark.parametrize("command", (DRY_RUN, FIX))
+def test_an_older_file_with_other_missing_rows_changes_no_count(
+    run: Run, store: ObservedStore, command: tuple[str, ...]
+) -> None:
+    run(*command, *OF_EXPORT, stdin=f"{OLDER_ROWS}dan,4\neve,5\n")
+    assert kept(store, "eu") == (3, 2, 1)
+
+
+@pytest.mark.usefixtures("warned")
+@pytest.mark.parametrize("as_of", (OF_EXPORT, ()))
+def test_the_real_run_with_the_same_file_ends_the_warning(
+    run: Run, store: ObservedStore, as_of: tuple[str, ...]
+) -> None:
+    run(*FIX, *as_of, stdin=ROWS)
+    assert kept(store, "eu") == (3, 3, 0)
+
+
+@pytest.mark.usefixtures("warned")
+def test_a_newer_file_ends_the_warning(run: Run, store: ObservedStore) -> None:
+    later = AFTER + timedelta(minutes=1)
+    run(*DRY_RUN, "--as-of", later.isoformat(), stdin=OLDER_ROWS)
+    assert kept(store, "eu") == (2, 2, 0)
