@@ -5,6 +5,7 @@ statement inserts "alice", the triggers call an *agent*, a process beside the da
 claims user:alice at the registry, and settles the claim once the transaction has ended.
 
     the command       install                   the steps of `protect` and `unprotect`
+                      policy_fit                check that the column fits its namespace
                       connections, objects      open transactions, and create the shared objects
                       triggers, columns, rules  create the triggers, and store the column's rule
                       rows, owners, servers     register the names of the existing rows
