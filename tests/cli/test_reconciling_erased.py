@@ -89,6 +89,13 @@ def test_an_erased_sharer_does_not_return_and_the_others_stay(
     assert [each.owner for each in store.records["user:ann"].shared_with] == ["stays"]
 
 
+def test_a_site_without_erasures_records_a_third_owner_without_a_time(store: ObservedStore) -> None:
+    for label in ("eu", "us"):
+        command = "reconcile", "user:", "-", "--fix", "--database", label
+        run_cli(store, *command, stdin=f"name,owner\nann,{label}.1\n")
+    assert [each.owner for each in store.records["user:ann"].shared_with] == ["eu.1", "us.1"]
+
+
 def test_an_erasure_in_another_namespace_holds_no_row_up(store: ObservedStore) -> None:
     store.holds("post:hello", "p")
     assert store.names.erase("p")
