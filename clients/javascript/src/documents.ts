@@ -18,7 +18,7 @@ import {
 import { isPlain, matches, NameField, need, type Scoped, type Slug, withValue } from "./fields.js";
 import { textOf } from "./keys.js";
 import { CollectionLabel } from "./label.js";
-import { heal, type ReconcileOptions, reconcile } from "./reconcile.js";
+import { type ReconcileOptions, reconcile } from "./reconcile.js";
 import type { Report } from "./report.js";
 import { isChosen, SlugSearch, wordsOf } from "./slugs.js";
 import {
@@ -31,6 +31,7 @@ import {
   sleep,
 } from "./stamps.js";
 import type { Document, Store } from "./store.js";
+import { heal } from "./sweeps.js";
 import { watchedBy } from "./testing/watched.js";
 import { checkKeys } from "./transport.js";
 
@@ -263,11 +264,12 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    * Settles the claims that crashed writers have left. It never deletes a document.
    * After a restore, it gives documents their names back. Any number of sweeps can run at once.
    *
-   * If a field was never reconciled, the first sweep after its first name reads all documents, and
-   * registers the old names that the policy allows. That needs the right `list`.
+   * The first sweep also reads all documents, to check that they have their names. That needs the
+   * right `list`.
    *
    * @param options Writers that began less than `graceMs` (10,000) ago are not disturbed.
    * @throws {DocumentsSkipped} It could not handle some documents. All others were swept.
+   * @throws {ConfigError} The claims were swept, but documents lack their names. Call `reconcile`.
    * @throws {WrongDatabase} This `database` belongs to another collection.
    */
   async sweep(options: { graceMs?: number } = {}): Promise<Swept> {

@@ -99,7 +99,7 @@ export interface Store {
   protect(fields: readonly Guarded[] | null): Promise<boolean>;
   /** Replaces the copies that were not made with this collection's secret. */
   renewCopies(): Promise<void>;
-  /** How far sweeps have read the registry's changes. A restore rewinds it with the documents. */
+  /** How far sweeps have come; see sweeps.ts. A restore rewinds it with the documents. */
   positions: {
     get(key: string): Promise<string | null>;
     /** Does nothing if the stored text differs from `before`. */

@@ -181,3 +181,70 @@ test("a rebuild from documents records the copies, and shares the other names", 
   const { database, movingFrom } = await registry.lookup(`${eu.namespace}:admin`);
   assert.deepEqual([database, movingFrom], [us.database, eu.database]);
 });
+
+/** Returns a site with the old document judy. Its sweeps return whether they have read all. */
+async function oldSite() {
+  const old = await site();
+  const { collection, database, namespace } = old;
+  await collection.insertOne({ _id: "j", username: "judy" });
+  const store = mongodb(collection);
+  let scans = 0;
+  function scan(...given) {
+    scans++;
+    return store.scan(...given);
+  }
+  const fields = { username: namespace };
+  const users = new UniqueNames({ client, store: { ...store, scan }, database, fields });
+  const message = /:judy.*reconcile\(\{ fix: true \}\)/;
+  async function readsAll(work) {
+    const before = scans;
+    await work();
+    return scans > before;
+  }
+  const passes = () => readsAll(() => users.sweep());
+  const fails = () => readsAll(() => thrown(users.sweep(), "ConfigError", { message }));
+  return { ...old, users, passes, fails };
+}
+
+test("sweeps fail until the old documents are registered, and read them only twice", async (t) => {
+  const { users, held, passes, fails } = await oldSite();
+  await users.create({ _id: "c", username: "carol" });
+  assert.deepEqual([await fails(), await fails()], [true, false]);
+  const compacted = () => Promise.reject({ reason: "REVISION_COMPACTED" });
+  t.mock.method(client.databases, "changes", compacted);
+  await fails();
+  t.mock.restoreAll();
+  assert.deepEqual(await held(), { carol: ["c"] });
+  await users.reconcile({ fix: true });
+  assert.deepEqual([await passes(), await passes()], [true, false]);
+});
+
+test("a sweep fails for a document whose name is recorded under another label", async () => {
+  const { namespace, fails } = await oldSite();
+  await client.databases.adopt([{ name: `${namespace}:judy`, owner: "j" }], {
+    database: unique("eu"),
+  });
+  await fails();
+});
+
+test("sweeps check again while the name of an old document is undecided", async () => {
+  const { namespace, passes, fails } = await oldSite();
+  const database = unique("us");
+  await client.claims.claim("c", { database, owner: "other", names: [`${namespace}:judy`] });
+  await passes();
+  await client.claims.settle(database, { rolledBack: ["c"] });
+  await fails();
+});
+
+test("a taken name neither fails sweeps nor makes them read again", async () => {
+  const { namespace, passes } = await oldSite();
+  await client.register(`${namespace}:judy`, { owner: "other" });
+  assert.deepEqual([await passes(), await passes()], [true, false]);
+});
+
+test("a lacking name hides no damaged document", async () => {
+  const { collection, users, fails } = await oldSite();
+  await collection.insertOne({ _id: "l", username: ["a", "list"] });
+  await thrown(users.sweep(), "DocumentsSkipped");
+  await fails();
+});
