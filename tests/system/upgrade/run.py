@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from namestore import NameStore
-from namestore.cli.cluster import why_not_ready
+from namestore.client.values.health import why_not_ready
 from namestore.localcluster import LocalCluster
 from tests.support.cluster import SERVE_SECONDS, environment_of, judge
 from tests.support.eventually import eventually
