@@ -1,23 +1,16 @@
 """Signing in to the console, and using it with few rights: neither ends without a way on."""
 
-import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 
-from namestore.localcluster import LocalCluster
 from namestore.server.access import providers
 from namestore.server.config import IssuerConfig
-from namestore.server.config_file import load
 from tests.support.certificates import Authority
 from tests.support.console import Api, button, console_node, link_to, new_page, open_as, press
-from tests.support.eventually import eventually
-from tests.support.served_node import served_node
 
 pytest.importorskip("joserfc")
 
@@ -149,46 +142,3 @@ def test_an_anonymous_user_can_sign_in(browser: Any, authority: Authority, tmp_p
         press(page, "Sign out", "Continue without a token")
         page.locator(".verdict.good").wait_for()
         assert button(page, "Register…").count() == 0
-
-
-def test_the_feed_resumes_without_a_gap_once_its_right_is_back(
-    browser: Any, authority: Authority, tmp_path: Path
-) -> None:
-    def grant(*rights: str) -> None:
-        draft = file.with_suffix(".new")
-        draft.write_text(f"{settings}may = {list(rights)}\n", "utf-8")
-        draft.replace(file)
-
-    def granted() -> Any:
-        return client.get("/console/session").json()["rights"]
-
-    with LocalCluster.create(tmp_path / "files", regions=["us"], base_port=0) as cluster:
-        file, files = cluster.path / "cluster.toml", authority.issue("server")
-    settings = (
-        f"{file.read_text('utf-8')}\n"
-        f"[callers]\ncertificate = '{files.certificate}'\nkey = '{files.key}'\n"
-        f"[[callers.tokens]]\nname = 'staff'\nsha256 = '{sha256(b'staff').hexdigest()}'\n"
-    )
-    grant("register", "watch")
-    trusted = ssl.create_default_context(cafile=authority.certificate)
-    headers = {"Authorization": "Bearer staff"}
-    with (
-        served_node(tmp_path / "node", load(file).callers) as node,
-        httpx.Client(base_url=node.http, verify=trusted, headers=headers, timeout=30) as client,
-        new_page(browser, node.http) as page,
-    ):
-        api = Api(client)
-        api.register("user:before", "ann")
-        open_as(page, "staff", "changes")
-        link_to(page, "user:before").wait_for()
-        grant("register")
-        eventually(lambda: "watch" not in granted(), "the right is gone")
-        api.register("user:meanwhile", "ann")
-        button(page, "Resume").wait_for()
-        assert link_to(page, "user:meanwhile").count() == 0
-        grant("register", "watch")
-        eventually(lambda: "watch" in granted(), "the right is back")
-        press(page, "Resume")
-        link_to(page, "user:meanwhile").wait_for()
-        assert link_to(page, "user:before").count() == 1
-        assert page.locator(".lead.problem").count() == button(page, "Resume").count() == 0

@@ -55,6 +55,15 @@ export async function signIn(token) {
   return session;
 }
 
+// Asks the node for the present rights, and returns whether they have changed.
+export async function updateRights(signal) {
+  const { rights } = await ask("console/session", {}, signal);
+  signal.throwIfAborted();  // another user may have signed in
+  const haveChanged = JSON.stringify(rights) !== JSON.stringify(session.rights);
+  session.rights = rights;
+  return haveChanged;
+}
+
 // Returns whether an error of `signIn` means that the token is unknown, or has no right at all.
 export function isTurnedAway(error) {
   return error.status === 401 || error.status === 403;

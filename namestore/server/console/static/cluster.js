@@ -1,4 +1,4 @@
-// The state of the cluster: whether it accepts names, how many nodes may fail, and its warnings.
+// The state of the cluster: whether it accepts names, whether a node may stop, and its warnings.
 
 import { ask, may } from "./api.js";
 import { announce, count, decimal, duration, h, number, readable, sentence, table, text, time, update } from "./dom.js";
@@ -73,20 +73,34 @@ function most(cluster, what) {
 }
 
 // Describes the state of the cluster in one sentence, and its consequences in another.
-function judge({ nodes, leaderId, hasQuorum, postgres, revision }) {
-  const closed = nodes.find((node) => node.missingAfter);
-  if (postgres) {
-    if (postgres.connected && closed) return judgeClosed(closed, revision);
-    return postgres.connected
-      ? { level: "good", title: "PostgreSQL is up", more: "It stores all names. Nodes keep no data, and any one of them is enough." }
-      : { level: "bad", title: "Names cannot be registered", more: "This node cannot use PostgreSQL. Calls fail until it can." };
+function judge(cluster) {
+  if (cluster.whyNotOneRegistry) return { level: "bad", title: "A name can be granted twice", more: sentence(cluster.whyNotOneRegistry) };
+  return cluster.isOnPostgres ? judgePostgres(cluster) : judgeRaft(cluster);
+}
+
+function judgePostgres({ nodes, revision }) {
+  const up = nodes.filter(isUp), closed = nodes.find((node) => node.missingAfter);
+  if (!up.length) {
+    const isCutOff = !nodes.some((node) => node.postgres?.connected);
+    const more = isCutOff ? "No node that answers can use PostgreSQL. Calls fail until one can." : "The nodes that can use PostgreSQL are not ready, or are stopping.";
+    return { level: "bad", title: "Names cannot be registered", more };
   }
+  if (closed) return judgeClosed(closed, revision);
+  // On Kubernetes, the configuration of each node lists only that node.
+  if (nodes.length === 1) {
+    return { level: "good", title: "This node is up", more: "PostgreSQL stores all names. The configuration of this node lists no other node, so this page cannot show any." };
+  }
+  return { ...howManyAreUp(nodes), more: "PostgreSQL stores all names. Nodes keep no data, and any one of them is enough." };
+}
+
+// Whether a node may fail or be restarted is the verdict of `namestore-cli status`, in `restart`.
+function judgeRaft({ nodes, leaderId, hasQuorum, revision, restart }) {
+  const closed = nodes.find((node) => node.missingAfter);
   const members = nodes.filter((node) => node.isVoter);
   const up = members.filter(isUp).length;
   // A frozen node keeps its connections for a while. Without a leader, they prove nothing.
   const running = members.filter((node) => node.state !== "unreachable" && (leaderId || node.state !== "connected")).length;
   const needed = Math.floor(members.length / 2) + 1;
-  const spare = up - needed;
   if (!hasQuorum || running < needed) {
     return {
       level: "bad",
@@ -103,7 +117,7 @@ function judge({ nodes, leaderId, hasQuorum, postgres, revision }) {
   // A frozen node keeps its connections for some seconds. But so does a healthy one behind a firewall.
   const silent = nodes.filter((node) => node.state === "connected").map((node) => node.nodeId);
   if (silent.length) {
-    const answering = nodes.filter((node) => node.role !== undefined).length;
+    const answering = nodes.filter(hasAnswered).length;
     return {
       level: "warning",
       title: `${answering} of ${nodes.length} nodes ${answering === 1 ? "answers" : "answer"}`,
@@ -111,19 +125,18 @@ function judge({ nodes, leaderId, hasQuorum, postgres, revision }) {
         + (silent.includes(leaderId) ? " If the leader hangs, calls wait until another one is elected." : ""),
     };
   }
-  if (nodes.length === 1 && up) {
-    return { level: "good", title: "The node is up", more: "It is the only node. While it is down, names cannot be registered." };
-  }
   if (up < needed) {
     return { level: "bad", title: "Names cannot be registered yet", more: `${count(needed - up, "more node")} must catch up first. This can take minutes.` };
   }
-  const kind = nodes.some((node) => node.isReplica) ? "voter" : "node";
-  const more = spare > 0 ? `${spare === 1 ? `One ${kind}` : `${spare} ${kind}s`} can fail without an interruption.`
-    : `Names can be registered. If one more ${kind} fails, they cannot.`;
-  const all = nodes.filter((node) => node.isMember), allUp = all.filter(isUp).length;
-  return allUp === all.length
-    ? { level: "good", title: allUp === 1 ? "The node is up" : `All ${allUp} nodes are up`, more }
-    : { level: "warning", title: `${allUp} of ${all.length} nodes are up`, more };
+  const summary = howManyAreUp(nodes.filter((node) => node.isMember)), more = sentence(restart.verdict);
+  if (!restart.isReady) return { ...summary, level: "warning", more: `Names can be registered. ${more}` };
+  return { ...summary, more };
+}
+
+function howManyAreUp(nodes) {
+  const up = nodes.filter(isUp).length;
+  if (up < nodes.length) return { level: "warning", title: `${up} of ${nodes.length} nodes ${up === 1 ? "is" : "are"} up` };
+  return { level: "good", title: up === 1 ? "The node is up" : `All ${up} nodes are up` };
 }
 
 function judgeClosed({ missingAfter, missingAfterRevision, closedBecause }, revision) {
@@ -147,12 +160,16 @@ function parts(cluster, verdict) {
       figure("Changes per second", now ? number(Math.round(now.changes)) : "–", chart("changes")),
       figure("Response time", responseMs ? [decimal(responseMs), h("small", null, " ms")] : "–", chart("responseMs")),
       figure("Failed calls", errors ? `${decimal(errors * 100)} %` : "none"),
-      !cluster.postgres && [backup(cluster.nodes), disk(cluster.nodes)], certificates(cluster.nodes), pending(cluster),
+      !cluster.isOnPostgres && [backup(cluster.nodes), disk(cluster.nodes)], certificates(cluster.nodes), pending(cluster), format(cluster),
       cluster.sharedCount > 0 && figure("Shared names", count(cluster.sharedCount, "name"), note("see namestore-cli list --shared"))),
-    regions(cluster),
-    h("h2", null, cluster.postgres ? "PostgreSQL" : "Nodes"),
-    cluster.postgres ? table("PostgreSQL", POSTGRES_COLUMNS, [postgresRow(cluster)]) : table("Nodes", COLUMNS, cluster.nodes.map(row)),
-    h("p", { class: "hint" }, !cluster.postgres && "A node's stale reads can be as old as its delay, plus half a second. ",
+    !cluster.isOnPostgres && regions(cluster),
+    h("h2", null, "Nodes"),
+    table("Nodes", COLUMNS.filter((column) => column !== LAG || !cluster.isOnPostgres), cluster.nodes.map((node) => row(node, cluster))),
+    cluster.isOnPostgres && [
+      h("h2", null, "PostgreSQL"),
+      table("PostgreSQL", POSTGRES_COLUMNS, cluster.nodes.filter((node) => node.postgres).map(postgresRow)),
+    ],
+    h("p", { class: "hint" }, !cluster.isOnPostgres && "A node's stale reads can be as old as its delay, plus half a second. ",
       "Response times and failed calls cover the last minute. Reads that a closed cluster refuses do not count as failed. The summary shows the slowest node. The charts start when you open this page, and show up to five minutes."),
   ];
 }
@@ -210,6 +227,10 @@ function pending({ claimCount, oldestClaimAgeSeconds: ageS }) {
     claimCount > 0 && note(`the oldest for ${duration(ageS)}`, isLate && "; see namestore-cli claims list"));
 }
 
+function format({ format: written, newestFormat }) {
+  return written !== null && figure("Format of the log", written, written < newestFormat && note(`this release can write format ${newestFormat}`));
+}
+
 function alarming(value, isAlarming) {
   return h("span", { class: isAlarming && "state warning" }, value);
 }
@@ -226,26 +247,30 @@ function counts({ counts: found, hasMore }) {
     hasMore && h("p", { class: "hint" }, `These are the first ${found.length}, in alphabetical order.`));
 }
 
+// Only Raft has a log in which a node can lag.
+const LAG = { label: "Lag", number: true };
 const COLUMNS = [
-  { label: "Node" }, { label: "State" }, { label: "Lag", number: true }, { label: "Delay", number: true },
+  { label: "Node" }, { label: "State" }, LAG, { label: "Delay", number: true },
   { label: "Busy", number: true }, { label: "Response time", number: true },
   { label: "Failed calls", number: true }, { label: "Uptime", number: true }, { label: "Version", number: true },
 ];
 const STATES = {
   serving: ["good", "up"],
-  "not-serving": ["warning", "not ready"],
+  "not-serving": ["warning", null],  // the node's health says why
   connected: ["warning", "connected, but no answer"],  // it hangs, or only the other nodes reach it
   unreachable: ["bad", "no answer"],
 };
 
-function row(node) {
-  const [level, word] = STATES[node.state];
+function row(node, { isOnPostgres }) {
+  const [level, usualWord] = STATES[node.state];
+  const word = usualWord ?? node.health;
   const role = node.state === "serving" && node.role ? node.role : node.isReplica ? `replica, ${word}` : word;
-  const known = node.role !== undefined;
+  const known = hasAnswered(node);
+  const lag = node.lagEntries === null ? "unknown" : node.lagEntries === 0 ? "none" : number(node.lagEntries);
   return [
     [node.nodeId, h("small", null, [node.region, node.address].filter(Boolean).join(" · "))],
     [h("span", { class: `state ${level}` }, role, !node.isMember && ", not a member"), node.error && h("small", null, node.error.replace(`${node.address}: `, ""))],
-    node.lagEntries === null ? "unknown" : node.lagEntries === 0 ? "none" : number(node.lagEntries),
+    ...(isOnPostgres ? [] : [lag]),
     known ? delay(node.replicationDelayMs) : "–",
     known ? `${Math.round(node.busy * 100)} %` : "–",
     known && node.responseTimeMs ? `${decimal(node.responseTimeMs)} ms` : "–",
@@ -289,10 +314,14 @@ function regions({ nodes, leaderId }) {
         [name || "unknown", here.some((node) => node.nodeId === leaderId) && h("small", null, "has the leader")],
         up(here.filter((node) => node.isVoter)),
         up(here.filter((node) => node.isReplica)),
-        here.some((node) => node.role) ? delay(most({ nodes: here }, "replicationDelayMs")) : "–",
+        here.some(hasAnswered) ? delay(most({ nodes: here }, "replicationDelayMs")) : "–",
       ];
     })),
   ];
+}
+
+function hasAnswered(node) {
+  return node.health !== undefined;
 }
 
 function isUp(node) {

@@ -1,13 +1,13 @@
 // The frame of the page: sign-in, navigation according to the user's rights, and the current view.
 
-import { hasToken, isTurnedAway, may, needsToken, onSignedOut, signIn, signOut } from "./api.js";
+import { hasToken, isTurnedAway, may, needsToken, onSignedOut, signIn, signOut, updateRights } from "./api.js";
 import { announce, h, sentence, text } from "./dom.js";
 import { showChanges } from "./changes.js";
 import { showCluster } from "./cluster.js";
 import { showDatabases } from "./databases.js";
 import { showNames } from "./name-list.js";
 import { showName, showSearch } from "./names.js";
-import { mayLeave, notePlace, restorePlace } from "./place.js";
+import { hasEdits, mayLeave, notePlace, restorePlace } from "./place.js";
 import { showPolicies, showPolicy } from "./policies.js";
 import { askWho, tokenFromProvider } from "./sign-in.js";
 import { followStatus, onStatus } from "./status.js";
@@ -25,10 +25,14 @@ const PAGES = [
   { path: "changes", label: "Changes", isShown: () => may("watch") },
 ];
 
+const RIGHTS_EVERY_MS = 2000;
+
 const ERROR_TITLES = { INVALID_NAME: "This is not a valid name", CLUSTER_CLOSED: "The cluster is closed" };
 
 // Ends the work of the current view.
 let leaving = new AbortController();
+// Ends the work for the present user.
+let signingOut = new AbortController();
 
 function route() {
   const [path, search] = location.hash.replace(/^#\/?/, "").split("?");
@@ -50,7 +54,7 @@ async function show() {
   const { page, value, parameters } = route();
   const place = waitingPage("Loading…");
   main.replaceChildren(place);
-  showNavigation(page === "name" ? "names" : page);
+  showNavigation();
   closed.hidden = page === "";  // the page Cluster says it in its heading
   if (page) followStatus(signal);
   const begin = parameters.get("begin") ?? "";
@@ -82,10 +86,13 @@ function waitingPage(message) {
   return h("div", { class: "page" }, h("p", { class: "loading", role: "status" }, message));
 }
 
-function showNavigation(current) {
+// Shows the pages and the search box that the user's rights allow.
+function showNavigation() {
+  const current = route().page === "name" ? "names" : route().page;
   const links = PAGES.filter((page) => page.isShown()).map((page) =>
     h("a", { href: `#/${page.path}`, "aria-current": page.path === current ? "page" : null }, page.label));
   document.getElementById("nav").replaceChildren(...links);
+  document.getElementById("search").hidden = !may("check") && !may("read") && !may("register");
 }
 
 // -- signing in -----------------------------------------------------------------------------------
@@ -94,16 +101,39 @@ async function enter(token) {
   const session = await signIn(token);
   header.hidden = false;
   document.getElementById("cluster-name").textContent = session.clusterName;
-  document.getElementById("search").hidden = !may("check") && !may("read") && !may("register");
   document.getElementById("account").replaceChildren(...(session.caller ? [
     h("span", { title: "You are signed in as" }, text(session.caller)),
     h("button", { type: "button", class: "quiet", onclick: () => mayLeave() && leave("") }, hasToken() ? "Sign out" : "Sign in"),
   ] : []));
+  signingOut.abort();  // a sign-in can be repeated after an error of its first view
+  signingOut = new AbortController();
+  followRights(signingOut.signal);
   await show();
+}
+
+// Operators can change the rights of a token while its user is signed in.
+async function followRights(signal) {
+  while (!signal.aborted) {
+    await new Promise((done) => setTimeout(done, RIGHTS_EVERY_MS));
+    try {
+      if (!document.hidden && await updateRights(signal)) showWithNewRights();
+    } catch (error) {
+      // Each page reports a node that does not answer in its own way.
+      if (error.status === 403 && !signal.aborted) leave(error.message);
+    }
+  }
+}
+
+// Shows the view again, unless it has edits, or cancels the event `newrights`.
+function showWithNewRights() {
+  const mayReplace = !hasEdits() && window.dispatchEvent(new Event("newrights", { cancelable: true }));
+  if (mayReplace) show();
+  else showNavigation();
 }
 
 function leave(message) {
   signOut();
+  signingOut.abort();
   leaving.abort();
   document.querySelector("dialog")?.close();
   header.hidden = true;

@@ -4,7 +4,8 @@
 // By the id of an entry in the browser's history: {top, address, number}.
 const places = new Map();
 let shownId = null;
-let hasEdits = () => false;
+// Returns whether the present page has edits that are not applied.
+export let hasEdits = () => false;
 
 history.scrollRestoration = "manual"; // the browser would scroll before the page has its data
 
