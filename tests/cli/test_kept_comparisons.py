@@ -49,7 +49,7 @@ def test_a_row_that_is_deleted_during_a_run_counts_only_against_its_database(
 
 
 def test_a_shared_row_matches_only_once_it_is_recorded(store: ObservedStore) -> None:
-    """Otherwise a sweep would take a dry run for the adoption of old documents."""
+    """Otherwise a dry run would look like the adoption of old rows."""
     store.names.databases.report("eu", "db", swept=True)
     rows = [("ann", "1"), ("ann", "2")]
     for fix, expected in ((False, (2, 0, 1)), (True, (2, 2, 0))):
