@@ -1,7 +1,7 @@
 """The table of rpcs: what clients and servers must both know about each one.
 
 Most properties come from the protos. The others are in the sets below. The rights that an rpc needs
-are in `server/access/rights.py`, and its HTTP path is in `server/http/operations.py`.
+are in `server/access/rules.py`, and its HTTP path is in `server/http/operations.py`.
 """
 
 import re

@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 from namestore.server.config import LimitsConfig, dev_config
 from namestore.server.service.node import Node
 from tests.support.fake_engine import FakeEngine
+from tests.support.trusting_node import TrustingNode
 
 
 class Clock:
@@ -58,7 +59,7 @@ class Call:
 def node_with(fake: FakeEngine, clock: Clock | None = None, **limits: int) -> Node:
     """Returns a node with these limits. Its clock stands still unless the test moves it."""
     config = replace(dev_config("unused"), limits=LimitsConfig(**limits))
-    return Node(fake, config, "dev", clock=clock or Clock())
+    return TrustingNode(fake, config, "dev", clock=clock or Clock())
 
 
 @pytest.fixture
@@ -73,4 +74,4 @@ def fake() -> FakeEngine:
 
 @pytest.fixture
 def node(fake: FakeEngine) -> Node:
-    return Node(fake, dev_config("unused"), "dev")
+    return TrustingNode(fake, dev_config("unused"), "dev")

@@ -6,7 +6,8 @@ import pytest
 
 from namestore.errors import InvalidRequest
 from namestore.policy import HoldBack, Policy, Profile
-from namestore.server.access.rights import Caller, GuardedNode, Rights
+from namestore.server.access.guard import GuardedNode
+from namestore.server.access.rights import Caller, Rights
 from namestore.server.config import dev_config
 from namestore.server.core.commands import PutNamespace
 from namestore.server.core.values import encode_policy
@@ -17,6 +18,7 @@ from namestore.v1 import registry_pb2 as pb
 from tests.support.fake_engine import FakeEngine
 from tests.support.lives import Life
 from tests.support.registry_driver import register
+from tests.support.trusting_node import TrustingNode
 
 POLICY = Policy(
     profile=Profile.USERNAME,
@@ -31,7 +33,7 @@ POLICY = Policy(
 async def node(fake: FakeEngine) -> Node:
     """With one name held and one given back, under a policy."""
     fake.registry.decide(PutNamespace(b"p", "user", encode_policy(POLICY), 0))
-    node = Node(fake, dev_config("unused"), "dev")
+    node = TrustingNode(fake, dev_config("unused"), "dev")
     for name in ("user:paypal", "user:gone"):
         assert (await node.register(pb.RegisterRequest(name=name, owner="ann"), 5.0)).registered
     await node.release(pb.ReleaseRequest(name="user:gone", owner="ann"), 5.0)

@@ -32,7 +32,6 @@ from namestore.server.core.commands import (
     Erase,
     ExactErase,
     encode_command,
-    sent_by,
 )
 from namestore.server.core.queries import decided_before, lookup
 from namestore.server.core.values import Outcome, Verdict
@@ -54,6 +53,7 @@ from namestore.server.service.erasure.verdict import judge
 from namestore.server.service.export import Exports
 from namestore.server.service.pending import patience_s
 from namestore.server.service.policy_rollout import Proposer
+from namestore.server.service.sender import Sender
 from namestore.server.service.write_path import engine_timeout
 from namestore.server.storage.interfaces import StateView
 from namestore.v1 import registry_pb2 as pb
@@ -102,18 +102,11 @@ class Erasures:
         self._turn = asyncio.Lock()
 
     async def erase(
-        self,
-        request: pb.EraseRequest,
-        timeout: float,
-        by: str = "",
-        may_read: Callable[[str], bool] = lambda _name: True,
+        self, request: pb.EraseRequest, timeout: float, sender: Sender
     ) -> pb.EraseResponse:
-        """Releases the names of a person's owners, and removes their data from the state.
-
-        `may_read` says whether the caller may read the history of a name.
-        """
+        """Releases the names of a person's owners, and removes their data from the state."""
         with self._proposer.unmeasured("Erase"):
-            command = sent_by(erase_command(request), by)
+            command = sender.signed(erase_command(request))
             if command.purge and self._engine.status().postgres is not None:
                 raise InvalidRequest(
                     "nodes cannot purge the files of a database; erase without purge, and then "
@@ -127,7 +120,7 @@ class Erasures:
                 row_is_gone=request.row_is_gone,
                 if_exists=request.if_exists,
                 keep=kept(request),
-                may_read=may_read,
+                may_read=sender.may_read,
             )
             finder = _Finder(self._proposer, person)
             erasure = _Erasure(self._proposer, self._exports, finder, self._clock, timeout)

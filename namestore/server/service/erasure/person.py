@@ -77,7 +77,7 @@ class ErasedPerson:
         row_is_gone: bool = False,
         if_exists: bool = False,
         keep: Iterable[str] = (),
-        may_read: Callable[[str], bool] = lambda _name: True,
+        may_read: Callable[[str], bool],
     ) -> None:
         owners = list(dict.fromkeys((command.owner, *other_owners)))
         self.first_owner = command.owner
