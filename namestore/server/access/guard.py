@@ -6,13 +6,7 @@ passes the rights that depend on the state to the node as a `Sender`, and gives 
 `redaction`.
 """
 
-from collections.abc import (
-    AsyncGenerator,
-    Awaitable,
-    Callable,
-    Collection,
-    Sequence,
-)
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing
 from copy import deepcopy
 from functools import partial
@@ -26,12 +20,7 @@ from namestore.api.errors import call_error
 from namestore.api.limits import BATCH_REQUESTS_MAX, REQUEST_ID_BYTES_MAX, SLUGS_MAX
 from namestore.api.methods import METHODS
 from namestore.api.names import shown
-from namestore.errors import (
-    InvalidName,
-    InvalidRequest,
-    NamestoreError,
-    PermissionDenied,
-)
+from namestore.errors import InvalidName, InvalidRequest, NamestoreError, PermissionDenied
 from namestore.server.access.redaction import keep_allowed, redact, redact_answers, without_others
 from namestore.server.access.rights import Caller
 from namestore.server.access.rules import (
@@ -47,13 +36,10 @@ from namestore.server.access.rules import (
 )
 from namestore.server.core.commands import Register, register, requested_names
 from namestore.server.logs import get_logger
-from namestore.server.rpc.requests import (
-    checked_name,
-    checked_prefix,
-    claim_parts,
-    freshness_fields,
-    list_page,
-)
+from namestore.server.rpc.field_checks import checked_name, checked_prefix
+from namestore.server.rpc.read_requests import list_page
+from namestore.server.rpc.session_requests import freshness_fields
+from namestore.server.rpc.write_requests import claim_parts
 from namestore.server.service import slugs
 from namestore.server.service.node import Node
 from namestore.server.service.pacing import normalizing

@@ -7,10 +7,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from namestore.server.rpc.requests import (
-    checked_prefix,
-    claim_parts,
-)
+from namestore.server.rpc.field_checks import checked_prefix
+from namestore.server.rpc.write_requests import claim_parts
 from namestore.v1 import databases_pb2, namespaces_pb2
 from namestore.v1 import registry_pb2 as pb
 

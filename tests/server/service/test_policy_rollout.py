@@ -10,7 +10,7 @@ from namestore import errors
 from namestore.server.core.commands import AbandonPolicy, decode_command
 from namestore.server.core.queries import namespace_state
 from namestore.server.core.values import Verdict
-from namestore.server.rpc import requests
+from namestore.server.rpc import write_requests
 from namestore.server.service import policy_rollout
 from namestore.server.service.node import Node
 from namestore.server.service.policy_rollout import CONFLICTS_LISTED_MAX
@@ -237,7 +237,9 @@ async def test_a_name_that_passes_on_during_a_rollout_gets_its_keys(
     await node.adopt(
         databases_pb2.AdoptRequest(names=["user:paypal"] * 2, owners=["ann", "bob"]), WAIT
     )
-    assert fake.registry.decide(requests.put_command(put()))[0].verdict is Verdict.POLICY_PENDING
+    assert (
+        fake.registry.decide(write_requests.put_command(put()))[0].verdict is Verdict.POLICY_PENDING
+    )
     await node.release(pb.ReleaseRequest(name="user:paypal", owner="ann"), WAIT)
     assert (await node.put_namespace(put(), WAIT)).accepted
     alike = await node.register(pb.RegisterRequest(name="user:paypa1"), WAIT)

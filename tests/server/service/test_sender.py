@@ -6,7 +6,7 @@ import pytest
 
 from namestore.server.access.rules import RULES
 from namestore.server.config import dev_config
-from namestore.server.rpc.requests import adopt_command
+from namestore.server.rpc.write_requests import adopt_command
 from namestore.server.service.erasure.person import ErasedPerson
 from namestore.server.service.node import Node
 from namestore.server.service.read_path import list_page

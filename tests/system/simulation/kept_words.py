@@ -5,7 +5,7 @@ from dataclasses import replace
 from namestore.policy import NO_POLICY
 from namestore.server.core.commands import PutNamespace
 from namestore.server.core.values import decode_policy
-from namestore.server.rpc.requests import put_command
+from namestore.server.rpc.write_requests import put_command
 from namestore.server.service.kept_words import start_of_attempt_ids
 from namestore.v1 import namespaces_pb2 as ns
 from tests.system.simulation.names_model import Asked, Decided, Ledger

@@ -27,17 +27,12 @@ from namestore.errors import (
     Unavailable,
 )
 from namestore.server.core import keys
-from namestore.server.core.commands import (
-    ERASED_ROWS_MAX,
-    Erase,
-    ExactErase,
-    encode_command,
-)
+from namestore.server.core.commands import ERASED_ROWS_MAX, Erase, ExactErase, encode_command
 from namestore.server.core.queries import decided_before, lookup
 from namestore.server.core.values import Outcome, Verdict
 from namestore.server.engines.interface import Engine
-from namestore.server.rpc.requests import erase_command, erased_scopes, kept, other_owners
 from namestore.server.rpc.responses import erased_step
+from namestore.server.rpc.write_requests import erase_command, erased_scopes, kept, other_owners
 from namestore.server.service.erasure.marks import Subject, mark_of
 from namestore.server.service.erasure.person import ErasedPerson
 from namestore.server.service.erasure.scopes import ErasedScopes
