@@ -54,6 +54,11 @@ _log = get_logger("namestore.server.access.rights")
 _CANDIDATES_PER_WRITE = SLUGS_MAX
 _STREAMS = {method.call for method in METHODS.values() if method.streams}
 _WRITES = {method.call for method in METHODS.values() if method.records_caller}
+_WITH_REPAIR = {
+    method.call
+    for method in METHODS.values()
+    if "repair" in method.request_type.DESCRIPTOR.fields_by_name
+}
 
 
 async def _keeps_its_rights(is_endless: bool) -> None:
@@ -202,13 +207,14 @@ class GuardedNode:
             sender = self._sender(call, request, no_override)
             # Without the right, a repair is an ordinary write, which only an open cluster accepts.
             # Release and Update keep the flag, because it also lets them change a row's name.
-            if getattr(request, "repair", False) and call not in ("release", "update"):
+            if call in _WITH_REPAIR and call not in ("release", "update"):
                 request.repair = sender.may_repair
             answer_to = partial(answer_to, sender=sender)
         result = "unknown"
         try:
             answer = await answer_to(request, timeout)
-            result = "done" if getattr(answer, "accepted", True) else "refused"
+            if RULES[call].is_logged:
+                result = "done" if getattr(answer, "accepted", True) else "refused"
         except NamestoreError as error:
             result = type(error).__name__
             if isinstance(error, PermissionDenied):
@@ -229,7 +235,7 @@ class GuardedNode:
             name=self._caller.name,
             account=self.account,
             reach=self._caller.reach,
-            may_repair=getattr(request, "repair", False) and self._may_repair(call, request),
+            may_repair=call in _WITH_REPAIR and request.repair and self._may_repair(call, request),
             no_override=no_override,
             may_list=partial(self.rights.allow, listing.verbs),
             may_read=partial(self.rights.allow, ("read",)),
