@@ -62,7 +62,7 @@ services:
     command: [--config, /etc/namestore/postgres.toml, --node, n2]
     ports: ["127.0.0.1:7102:7101", "127.0.0.1:7302:7301"]
   postgres:
-    image: postgres:15
+    image: postgres:19
     restart: unless-stopped
     environment:
       POSTGRES_USER: namestore
@@ -72,7 +72,7 @@ services:
       test: [CMD, pg_isready, --host, 127.0.0.1, --username, namestore, --dbname, names]
       interval: 2s
       retries: 30
-    volumes: ["postgres:/var/lib/postgresql/data"]
+    volumes: ["postgres:/var/lib/postgresql"]
 
 volumes:
   postgres:

@@ -56,7 +56,7 @@ services:
     ports: ["127.0.0.1:7103:7101", "127.0.0.1:7303:7301"]
     volumes: ["n3:/var/lib/namestore", "./compose:/etc/namestore:ro"]
   prometheus:
-    image: prom/prometheus:v3.5.0
+    image: prom/prometheus:v3.17.0
     restart: unless-stopped
     ports: ["127.0.0.1:9090:9090"]
     volumes: ["./prometheus:/etc/prometheus:ro", "prometheus:/prometheus"]
