@@ -1,10 +1,18 @@
 // Signs each argument up, and prints the errors for the form.
-import { PrismaPg } from "@prisma/adapter-pg";
-import { PrismaClient } from "@prisma/client";
+import { defineContract, postgres15, postgresDriver } from "@prisma/orm-postgres/contract-builder";
+import postgres from "@prisma/orm-postgres/runtime";
 import { formErrors } from "./form-errors.mjs"; // from the guide
 
-const db = new PrismaClient({ adapter: new PrismaPg({ connectionString: process.env.DATABASE_URL }) });
+const requiredCapabilities = [...postgres15, ...postgresDriver];
+const contract = defineContract({ requiredCapabilities }, ({ field, model, type }) => {
+  const id = field.column(type.Uuid()).id();
+  const username = field.column(type.String()).unique();
+  return { models: { User: model("User", { fields: { id, username } }) } };
+});
+
+const db = postgres({ contract, url: process.env.DATABASE_URL });
 for (const username of process.argv.slice(2)) {
-  console.log(JSON.stringify(await db.user.create({ data: { username } }).then(() => ({}), formErrors)));
+  const data = { id: crypto.randomUUID(), username };
+  console.log(JSON.stringify(await db.orm.public.User.create(data).then(() => ({}), formErrors)));
 }
-await db.$disconnect();
+await db.close();
