@@ -33,6 +33,8 @@ from tests.contrib.claims.django_moves import move
 from tests.contrib.claims.django_site.models import Article, Draft, Person
 from tests.contrib.claims.test_django import command, held
 
+pytestmark = pytest.mark.full
+
 PersonForm = modelform_factory(Person, fields=["username", "alias", "is_active"])
 
 

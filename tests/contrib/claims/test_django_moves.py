@@ -16,6 +16,8 @@ from tests.contrib.claims import django_site
 from tests.contrib.claims.django_moves import move, save_copy
 from tests.contrib.claims.django_site.models import Member, Note, Post, User
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(autouse=True)
 def names(namestore: MemoryStore, database_url: str, sqlite_url: str) -> Iterator[MemoryStore]:

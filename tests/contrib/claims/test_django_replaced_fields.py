@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.programs import run_python
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 MODELS = """
 from uuid import uuid4

@@ -26,6 +26,8 @@ from namestore.testing import MemoryStore
 from tests.contrib.claims.sqlalchemy_fixtures import attached_fixtures
 from tests.support.late_settles import late_settles
 
+pytestmark = pytest.mark.full
+
 
 class Base(DeclarativeBase):
     pass

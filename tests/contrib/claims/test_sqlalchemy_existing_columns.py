@@ -13,6 +13,8 @@ from namestore.contrib.sqlalchemy import attach, unique_name, unique_slug
 from namestore.errors import ConfigError
 from namestore.testing import MemoryStore
 
+pytestmark = pytest.mark.full
+
 Declare = Callable[[], Any]
 
 

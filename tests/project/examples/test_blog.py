@@ -11,6 +11,8 @@ import pytest
 from examples.blog.app import create_app
 from namestore import testing
 
+pytestmark = pytest.mark.full
+
 Instances = list[httpx.AsyncClient]
 
 ALICE = {"username": "alice"}

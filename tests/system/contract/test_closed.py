@@ -22,6 +22,8 @@ from tests.support.eventually import eventually
 from tests.support.restored import restored_into
 from tests.support.served_node import ServedNode, served_node
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:

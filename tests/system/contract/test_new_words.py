@@ -12,6 +12,8 @@ from namestore.errors import InvalidRequest, StaleFence
 from namestore.policy import RESERVED_WORDS_MAX, policy_from
 from tests.support.served_node import registry, served_node
 
+pytestmark = pytest.mark.full
+
 USERNAME, EMAIL, EXACT = {"preset": "username"}, {"preset": "email"}, {"profile": "exact"}
 POSTS = {"preset": "slug", "scoped": True}
 FOR_NO_ADDRESS = (

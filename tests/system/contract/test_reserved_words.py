@@ -12,6 +12,8 @@ from namestore.errors import ClaimNotGranted, InvalidName
 from namestore.policy import policy_from
 from tests.support.served_node import registry
 
+pytestmark = pytest.mark.full
+
 HIDDEN: dict[str, Any] = {"redirect": False}
 # Old names, by the rule that refuses them as new ones.
 OWN_WORDS = ("puma", "Pu-ma", "nike_shop", "admin", "hp")  # admin is shipped, too; hp is short

@@ -27,6 +27,8 @@ from namestore.server.core.values import decode_namespace, encode_policy
 from tests.support.policies import EVERYTHING, NAME
 from tests.support.registry_driver import RegistryDriver
 
+pytestmark = pytest.mark.full
+
 NAMES = ("a:x", "a:y", "a:z") * 3 + ("b:x", "a", ":", "a:x\0a:y")
 LIMITED = Policy(
     profile="exact",
