@@ -8,6 +8,8 @@ from namestore.errors import BelongsToRow
 from tests.cli.conftest import Run
 from tests.support.observed_store import ObservedStore
 
+pytestmark = pytest.mark.full
+
 
 def labels(store: ObservedStore) -> dict[str, list[str]]:
     return {

@@ -15,6 +15,8 @@ from namestore.cli.main import cli
 from tests.cli.conftest import Run
 from tests.support.observed_store import ObservedStore, observed_store, run_cli
 
+pytestmark = pytest.mark.full
+
 # What a reader or a spreadsheet could take for syntax.
 NAME_PIECES = (
     *"=+-@'\",;|#{[\\ a7\uff1d\u202e\u2028\ufeff\u738b",

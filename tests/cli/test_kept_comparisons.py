@@ -10,6 +10,8 @@ from tests.cli.conftest import Run
 from tests.cli.test_reconciling_cost import AFTER, BEFORE, EXPORTED, set_clock
 from tests.support.observed_store import ObservedStore
 
+pytestmark = pytest.mark.full
+
 ROWS = "name,owner\nann,1\nbob,2\ncy,3\n"
 OLDER_ROWS = "name,owner\nann,1\nbob,2\n"
 DRY_RUN = ("reconcile", "user", "-", "--database", "eu")

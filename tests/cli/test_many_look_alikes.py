@@ -11,6 +11,8 @@ from namestore.server.service import look_alike_limit
 from tests.cli.conftest import Run
 from tests.support.observed_store import ObservedStore
 
+pytestmark = pytest.mark.full
+
 SET = ("namespace", "set", "user", "--preset", "username")
 
 

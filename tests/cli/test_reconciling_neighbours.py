@@ -14,6 +14,8 @@ from namestore.contrib.reconcile._source import RowSource, Unread
 from tests.support.restored import restored_into
 from tests.support.served_node import served_node
 
+pytestmark = pytest.mark.full
+
 TEAM = "eu.teams.1"
 
 

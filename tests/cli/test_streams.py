@@ -8,6 +8,8 @@ import pytest
 from namestore.cli.main import cli
 from tests.support.observed_store import ObservedStore
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(autouse=True)
 def registry(store: ObservedStore, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -30,6 +30,7 @@ def test_expected(): assert False
     ("setting", "summary"),
     (("", "5 skipped, 1 xfailed in"), ("1", "2 failed, 1 skipped, 1 xfailed, 2 errors in")),
 )
+@pytest.mark.full
 def test_skips_fail_only_on_request(tmp_path: Path, setting: str, summary: str) -> None:
     (tmp_path / "pytest.ini").touch()
     (tmp_path / "test_programs.py").write_text(TESTS)

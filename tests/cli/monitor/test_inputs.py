@@ -96,6 +96,7 @@ def test_a_monitor_that_stops_kills_its_command(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.full
 def test_a_dry_run_explains_the_next_action_and_changes_nothing(tmp_path: Path) -> None:
     """With TLS and tokens. SIGTERM ends it."""
     python = [sys.executable, "-m", "namestore"]

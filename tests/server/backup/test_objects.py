@@ -19,6 +19,7 @@ async def test_an_object_is_written_where_it_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.full
 def test_a_process_can_end_while_its_folder_does_not_answer(tmp_path: Path) -> None:
     program = """
         import asyncio, contextlib, os, sys, threading

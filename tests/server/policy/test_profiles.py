@@ -443,6 +443,7 @@ def test_an_alias_of_an_alias_is_refused() -> None:
         email_form(Policy(Profile.EMAIL, email_domain_aliases=("a.org=b.org", "b.org=a.org")))
 
 
+@pytest.mark.full
 def test_domains_agree_with_the_uts_46_test_vectors() -> None:
     accepted = 0
     for source, readable, is_valid in _idna_tests():

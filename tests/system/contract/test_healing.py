@@ -15,7 +15,7 @@ from tests.support.proxy import Proxy
 from tests.support.served_node import ServedNode, served_node
 from tests.support.servers import closed_port, plain_tcp_server, require_ipv6
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 HOST = "registry.example"
 
@@ -50,7 +50,6 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(http2, f"{name}_SECONDS", seconds / 10)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("endpoints", "seconds_max"), (pytest.param(1, 15.0, marks=pytest.mark.slow), (3, 2.0))
 )

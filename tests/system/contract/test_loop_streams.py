@@ -11,6 +11,8 @@ import pytest
 from namestore import aio, errors
 from tests.support.served_node import ServedNode, served_node
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedNode]:

@@ -12,6 +12,8 @@ from namestore.errors import InvalidRequest
 from namestore.policy import PRESETS, policy_from
 from tests.support.served_node import registry
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module")
 def names(tmp_path_factory: pytest.TempPathFactory, engine: str | None) -> Iterator[NameStore]:

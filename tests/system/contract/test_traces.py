@@ -22,6 +22,8 @@ from namestore.server.config import NodeConfig
 from tests.support.scripted_nodes import Scene
 from tests.support.served_node import ServedNode, served_node
 
+pytestmark = pytest.mark.full
+
 _REGISTER = "namestore.v1.NameRegistry/Register"
 _EXPORTED = InMemorySpanExporter()
 
