@@ -2,7 +2,7 @@
 import pg from "pg";
 import { connect } from "./names.js";
 
-const id = process.argv[2];
+const id = process.argv[2].toLowerCase(); // PostgreSQL takes capitals, but an owner must be exact
 const names = connect(process.env);
 await new pg.Pool({ allowExitOnIdle: true }).query("DELETE FROM users WHERE id = $1", [id]);
 await names.erase(id);

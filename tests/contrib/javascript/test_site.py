@@ -160,6 +160,7 @@ class Terminal:
         assert self.type(histories).count("owner=") == 2
         self.follow(7, 7, 8)  # the page says that repeating an erasure is safe
         assert "owner=" not in self.type(histories)
+        assert self.type(f"PGDATABASE=eu node erase.js {marta.upper()}").strip() == "erased"
         mistyped = f"PGDATABASE=eu node erase.js {marta.replace('-', '')} 2>&1 || echo failed"
         assert re.search(r"(?s)ErasureIncomplete.*failed\n$", self.type(mistyped))
 
