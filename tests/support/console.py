@@ -49,6 +49,14 @@ class Api:
     def set_policy(self, namespace: str, **policy: Any) -> None:
         self.call("PUT", f"namespaces/{namespace}", policy=policy)
 
+    def words_of(self, namespace: str) -> list[str]:
+        return list(self.call("GET", f"namespaces/{namespace}")["policy"]["reserved"])
+
+    def grants(self, name: str, owner: str) -> bool:
+        """Tries to register a name."""
+        path = f"/v1/names/{quote(name, safe='')}"
+        return self._client.put(path, json={"owner": owner}).is_success
+
     def owner_of(self, name: str) -> str | None:
         answer = self._client.get(f"/v1/names/{quote(name, safe='')}")
         return None if answer.status_code == 404 else answer.json()["owner"]
@@ -106,6 +114,13 @@ def press(page: Any, *buttons: str) -> None:
     """Presses buttons with the keyboard, one after the other."""
     for name in buttons:
         button(page, name).press("Enter")
+
+
+def apply_policy(page: Any) -> None:
+    """Applies the policy in the form, and waits until the page has loaded it."""
+    press(page, "Apply policy…", "Apply policy")
+    page.get_by_role("dialog").wait_for(state="detached")
+    button(page, "Apply policy…").wait_for()
 
 
 def link_to(scope: Any, name: str) -> Any:

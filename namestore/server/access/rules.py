@@ -282,4 +282,5 @@ RULES = {
     # For the console.
     "count_names": RequiredRights(("list",)),
     "preview_policy": RequiredRights(("policy",), _policy_scope),
+    "preview_return": RequiredRights(("check", "read", "register"), _name, are_names=True),
 }

@@ -100,13 +100,13 @@ def _words_of_group(view: StateView, namespace: str, policy: Policy) -> set[str]
         for member in map(decode_policy, (space.policy, space.pending)):
             if name != namespace and member.exclusion_group == policy.exclusion_group:
                 words.update(member.reserved)
-    if policy.profile is Profile.EMAIL:
-        return {word for word in words if _is_for_addresses(policy, word)}
-    return words
+    return {word for word in words if can_have(policy, word)}
 
 
-def _is_for_addresses(policy: Policy, word: str) -> bool:
-    """Whether a word is an address, or a pattern for one. puma* must not refuse puma@a.example."""
+def can_have(policy: Policy, word: str) -> bool:
+    """Whether a member takes a word of its group. puma* must not refuse puma@a.example."""
+    if policy.profile is not Profile.EMAIL:
+        return True
     with suppress(InvalidRequest):
         ReservedAddresses([word], email_form(policy))
         return "@" in word

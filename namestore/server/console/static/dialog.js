@@ -2,6 +2,7 @@
 //
 // Invariant: once a request is sent, the dialog stays until it can say what happened, even if that
 // is unknown. Closing it would not take the request back. No single gesture passes two steps.
+// Only Cancel discards what the user has typed.
 
 import { newKey } from "./api.js";
 import { h } from "./dom.js";
@@ -9,11 +10,16 @@ import { fieldNamed, withLabels } from "./messages.js";
 
 const NOT_APPLIED = "Nothing was changed: try again.";
 const CLOSED = "Nothing was changed.";
+const WAS_OUTDATED = "Nothing was changed, because the page was out of date. It now shows the present state.";
 const UNKNOWN = "The change may have been applied. Try again to find out: it cannot be applied twice.";
 // Someone else has changed what the page showed. Other values would not help.
 const OUTDATED = ["NAME_NOT_FOUND", "NOT_OWNER", "STALE_FENCE"];
 // With these, the node has decided the request. A retry gets the answer to the first attempt.
 const DECIDED = [400, 404, 409];
+
+// The texts of the last dialog that was closed unfinished: {form, texts}. It opens with them again.
+// Flags are not kept, because each one is a statement or an exception that must be made anew.
+let unsent = null;
 
 // Opens a dialog for a change. After the change, the view is refreshed.
 //
@@ -26,18 +32,26 @@ const DECIDED = [400, 404, 409];
 //   and the result of `prepare`, which is undefined after an error.
 // action: The text of the last button.
 // isLoss: True if somebody loses something.
+// sendsForm: True if the change comes from a form on the page.
 // run: Makes the change, given the values and options for `tell`. A retry gets the same key.
-// explain: Returns sentences or elements for an error. Nothing: the node's message is shown.
+// explain: Returns sentences or elements for an error. Nothing: the usual message is shown.
 // report: Returns what to show after the change, given the answer. Default: the dialog closes.
 // next: Returns the page to show after the change, given the values. Default: the same page.
-export function change({ title, fields = [], prepare, consequences, action, isLoss = false, run, explain, report, next }) {
+export function change({ title, fields = [], prepare, consequences, action, isLoss = false, sendsForm = false, run, explain, report, next }) {
   const dialog = h("dialog", { "aria-labelledby": "dialog-title" });
   const here = location.hash;
   const closing = new AbortController();
   // `waiting` aborts the request that is under way.
   let waiting = null, isUnknown = false;
+  const form = JSON.stringify([h("span", null, title).textContent, fields.map((field) => field.value)]);
+  // What the user has typed, by the name of its field.
+  let texts = unsent?.form === form ? unsent.texts : {};
 
-  const dismiss = (label) => h("button", { type: "button", onclick: () => (waiting ? waiting.abort() : dialog.close()) }, label);
+  const dismiss = (label) => h("button", { type: "button", onclick: ({ target }) => {
+    if (waiting) return waiting.abort();
+    if (target.textContent === "Cancel") texts = {};
+    dialog.close();
+  } }, label);
   const paragraphs = (parts) => parts.filter(Boolean).map((each) => each instanceof Element ? each : h("p", null, each));
   const alert = (parts) => h("div", { class: "problem", role: "alert" }, paragraphs(parts));
   const showStep = (submitted, ...parts) => dialog.replaceChildren(
@@ -46,6 +60,9 @@ export function change({ title, fields = [], prepare, consequences, action, isLo
 
   function askForValues(values = {}, problem = [], wrongField = fields[0]) {
     const inputs = fields.map((field) => inputFor(field, values[field.name] ?? field.value));
+    fields.forEach((field, place) => {
+      if (!field.isFlag) inputs[place].addEventListener("input", () => { texts[field.name] = valueIn(field, inputs[place]); });
+    });
     showStep(
       () => confirm(Object.fromEntries(fields.map((field, place) => [field.name, valueIn(field, inputs[place])]))),
       fields.map((field, place) => labelled(field, inputs[place])),
@@ -66,7 +83,9 @@ export function change({ title, fields = [], prepare, consequences, action, isLo
   function showConfirmation(values, prepared) {
     const key = newKey(), outcome = h("div"), stay = dismiss("Cancel");
     const button = h("button", { type: "submit", class: isLoss ? "main confirm danger" : "main confirm" }, action);
+    const back = h("button", { type: "button", hidden: !fields.length, onclick: () => askForValues(values) }, "Back");
     const showProgress = (isBusy, content) => {
+      back.hidden = !fields.length || isBusy || isUnknown;
       outcome.replaceChildren(content);
       button.setAttribute("aria-disabled", isBusy);  // with `disabled`, it would lose the focus
       stay.textContent = isBusy ? "Stop waiting" : isUnknown ? "Close" : "Cancel";
@@ -86,12 +105,13 @@ export function change({ title, fields = [], prepare, consequences, action, isLo
       if (!isUnknown && error.reason === "CLUSTER_CLOSED") return showMessage(alert([why, CLOSED]));
       showProgress(false, alert([why, isUnknown ? UNKNOWN : NOT_APPLIED]));
       button.textContent = "Try again";
-    }, paragraphs(consequences(values, prepared)), outcome, h("div", { class: "buttons" }, stay, button));
+    }, paragraphs(consequences(values, prepared)), outcome, h("div", { class: "buttons" }, back, stay, button));
     focusFromTop(stay);
   }
 
   function succeed(values, answer) {
     isUnknown = false;
+    texts = {};
     // If the user has gone to another page meanwhile, this returns to the result.
     const address = next?.(values) ?? here;
     if (report) showMessage(h("div", { role: "status" }, paragraphs(report(answer))));
@@ -104,11 +124,10 @@ export function change({ title, fields = [], prepare, consequences, action, isLo
     // A dialog asks whether a row is gone if the page knows of one, or cannot know.
     const hasNewRow = error.reason === "BELONGS_TO_ROW" && !fieldNamed(fields, "row_is_gone");
     const isOutdated = OUTDATED.includes(error.reason) || hasNewRow;
-    const problem = explain?.(error) || [withLabels(error, fields)];
-    // Refreshing would discard a form, so it is done only if the registry differs from the page.
+    const usual = isOutdated ? WAS_OUTDATED : withLabels(error, fields);
+    const problem = explain?.(error) || [usual];
     if (isOutdated || (error.status === 409 && location.hash.startsWith("#/name"))) refresh();
-    if (isOutdated) showMessage(alert(["Nothing was changed, because the page was out of date. It now shows the present state."]));
-    else if (fields.length) askForValues(values, problem, fieldNamed(fields, error.members.field));
+    if (fields.length && !isOutdated) askForValues(values, problem, fieldNamed(fields, error.members.field));
     else showMessage(alert(problem));
   }
 
@@ -147,13 +166,17 @@ export function change({ title, fields = [], prepare, consequences, action, isLo
     if (waiting) return dialog.showModal();
     dialog.remove();
     closing.abort();
-    if (isUnknown) refresh();
+    if (fields.length) unsent = { form, texts };
+    // The node may be down, and its error must not take the place of a form with edits.
+    if (isUnknown && !sendsForm) refresh();
     // A refresh may have removed the button that opened the dialog.
     if (document.activeElement === document.body) document.getElementById("main").focus({ preventScroll: true });
   });
+  const warn = (event) => Object.keys(texts).length > 0 && event.preventDefault();
+  window.addEventListener("beforeunload", warn, { signal: closing.signal });
   document.body.append(dialog);
   dialog.showModal();
-  if (fields.length) askForValues();
+  if (fields.length) askForValues(texts);
   else confirm({});
 }
 
@@ -166,8 +189,10 @@ function inputFor(field, value) {
   const common = { id: `field-${field.name}`, required: !field.optional, "aria-describedby": field.hint ? `hint-${field.name}` : null };
   if (field.isFlag) return h("input", { ...common, type: "checkbox", checked: Boolean(value) });
   if (field.isList) return h("textarea", { ...common, rows: 2, spellcheck: "false" }, (value ?? []).join("\n"));
-  const oninput = field.check && (({ target }) => target.setCustomValidity(field.check(target.value)));
-  return h("input", { ...common, oninput, value: value ?? "", pattern: field.optional ? null : ".*\\S.*", autocomplete: "off", spellcheck: "false" });
+  const check = () => input.setCustomValidity(field.check?.(input.value) ?? "");
+  const input = h("input", { ...common, oninput: check, value: value ?? "", pattern: field.optional ? null : ".*\\S.*", autocomplete: "off", spellcheck: "false" });
+  if (value) check();
+  return input;
 }
 
 // A space can be a part of a name or an owner, so it stays. The confirmation shows it.

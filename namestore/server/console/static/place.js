@@ -3,6 +3,7 @@
 
 // By the id of an entry in the browser's history: {top, address, number}.
 const places = new Map();
+let isLeaving = false;
 let shownId = null;
 // Returns whether the present page has edits that are not applied.
 export let hasEdits = () => false;
@@ -40,7 +41,10 @@ export function restorePlace(main) {
 }
 
 // Protects the edits on a page, until the signal aborts. `isEdited` returns whether there are any.
-export function guardEdits(isEdited, signal) {
+// `save` is called if the page goes although the reader has not left it, as when a token expires.
+export function guardEdits(isEdited, save, signal) {
+  isLeaving = false;
+  signal.addEventListener("abort", () => isLeaving || save());
   hasEdits = () => !signal.aborted && isEdited();
   const warn = (event) => hasEdits() && event.preventDefault();
   window.addEventListener("beforeunload", warn, { signal });
@@ -48,7 +52,8 @@ export function guardEdits(isEdited, signal) {
 
 // Returns whether the present page may be replaced. If it has edits, the user decides.
 export function mayLeave() {
-  return !hasEdits() || window.confirm("Your edits are not applied yet. Leave, and lose them?");
+  isLeaving = !hasEdits() || window.confirm("Your edits are not applied yet. Leave, and lose them?");
+  return isLeaving;
 }
 
 function linksTo(main, address) {
