@@ -7,6 +7,8 @@ from click.testing import CliRunner, Result
 
 from namestore.cli.main import cli
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(autouse=True)
 def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

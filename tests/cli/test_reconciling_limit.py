@@ -15,6 +15,8 @@ from tests.support.observed_store import ObservedStore
 from tests.support.restored import restored_into
 from tests.support.served_node import served_node
 
+pytestmark = pytest.mark.full
+
 
 def registered(names: NameStore, count: int) -> list[tuple[str, str]]:
     """Registers some names, and returns their rows."""

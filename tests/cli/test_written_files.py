@@ -11,6 +11,8 @@ import pytest
 from namestore.cli.name_files import read_rows, seekable, understand
 from namestore.cli.options import DamagedFile
 
+pytestmark = pytest.mark.full
+
 Row = Sequence[str | None]
 
 

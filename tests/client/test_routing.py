@@ -13,6 +13,8 @@ from namestore.admin import Weights
 from namestore.aio import NameStore
 from tests.support.scripted_nodes import Scene, simulated
 
+pytestmark = pytest.mark.full
+
 ALL = ["a:1", "b:1", "c:1"]
 
 
@@ -256,7 +258,6 @@ async def test_only_the_first_write_waits_and_only_for_a_silent_endpoint(
 
 @pytest.mark.parametrize("is_open", (True, False))
 @simulated
-@pytest.mark.full
 async def test_a_client_does_not_return_to_a_cluster_whose_successor_was_open(
     scene: Scene, is_open: bool
 ) -> None:

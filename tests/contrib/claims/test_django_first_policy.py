@@ -21,7 +21,7 @@ from tests.contrib.claims.test_forgotten_steps import (  # noqa: F401  (fixtures
     use_token,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 
 @pytest.fixture

@@ -21,6 +21,8 @@ from tests.contrib.claims.pages import Base, Page, Site
 from tests.contrib.claims.test_labels import admit_as_successor, lost, rename
 from tests.support.labels import identity_of
 
+pytestmark = pytest.mark.full
+
 
 class Folders(DeclarativeBase):
     pass

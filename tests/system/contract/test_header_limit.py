@@ -10,6 +10,8 @@ from namestore.v1.registry_pb2 import CheckRequest
 from namestore.v1.registry_pb2_grpc import NameRegistryStub
 from tests.support.served_node import PATIENCE_SECONDS, served_node
 
+pytestmark = pytest.mark.full
+
 LIMIT = 16 * 1024
 
 

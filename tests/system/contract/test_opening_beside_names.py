@@ -15,6 +15,8 @@ from tests.support.certificates import Authority
 from tests.support.served_node import PATIENCE_SECONDS, ServedNode, served_node
 from tests.support.servers import closed_port
 
+pytestmark = pytest.mark.full
+
 TOKEN = "operator-of-this-test"
 OPERATOR = TokenConfig("operator", sha256(TOKEN.encode()).digest(), ("*",))
 

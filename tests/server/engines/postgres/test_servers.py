@@ -12,6 +12,8 @@ from namestore.server.engines.postgres.opening import check_postgres, initialize
 from tests.support.databases import execute
 from tests.support.engines import config_for, opened_state
 
+pytestmark = pytest.mark.full
+
 # With a single column, these functions would return a number instead of a row.
 CHECKPOINT = "pg_control_checkpoint(OUT timeline_id int, OUT redo_lsn pg_lsn)"
 RECOVERY = "pg_control_recovery(OUT min_recovery_end_timeline int, OUT backup_end_lsn pg_lsn)"
