@@ -52,7 +52,8 @@ export function guardEdits(isEdited, save, signal) {
 
 // Returns whether the present page may be replaced. If it has edits, the user decides.
 export function mayLeave() {
-  isLeaving = !hasEdits() || window.confirm("Your edits are not applied yet. Leave, and lose them?");
+  isLeaving =
+    !hasEdits() || window.confirm("Your edits are not applied yet. Leave, and lose them?");
   return isLeaving;
 }
 
