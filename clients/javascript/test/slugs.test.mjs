@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Client, unicodeSlugify } from "namestore";
+import { Client, slugsFor, unicodeSlugify } from "namestore";
 import { TestRegistry } from "namestore/testing";
 import { SlugSearch, wordsOf } from "../dist/slugs.js";
 import { putPolicies, unique } from "./support.mjs";
@@ -41,6 +41,41 @@ test("only 1,000 code points of a title are normalized, or passed to a function"
   wordsOf(title);
   unicodeSlugify(title);
   assert.equal(Math.max(...mock.calls.map((call) => call.this.length)), 1000);
+});
+
+test("slugsFor lists numbers, then random digits, then SHAs without the title", () => {
+  const slugs = slugsFor({ title: "Tromsø!", slug: null }).map(masked);
+  assert.deepEqual(slugs.slice(0, 3), ["tromso", "tromso-2", "tromso-3"]);
+  assert.deepEqual(slugs.slice(8, 10), ["tromso-9", "tromso-<7 digits>"]);
+  assert.equal(slugs.at(-1), "<40 digits>");
+  assert.ok(slugsFor({ title: "word ".repeat(40) }).every((slug) => slug.length <= 50));
+});
+
+test("slugsFor never replaces a chosen slug, and replaces a SHA only with SHAs", () => {
+  assert.deepEqual(slugsFor({ title: "Hello", slug: "../x" }), ["../x"]);
+  const [sha] = slugsFor({});
+  const slugs = slugsFor({ title: "Hello", slug: sha });
+  assert.equal(slugs[0], sha);
+  assert.ok(new Set(slugs).size > 1);
+  assert.deepEqual(new Set(slugs.map(masked)), new Set(["<40 digits>"]));
+});
+
+test("slugsFor keeps the script of a title that it cannot spell in ASCII", () => {
+  assert.equal(slugsFor({ title: "Новости за 2026 год" })[0], "новости-за-2026-год");
+  assert.equal(slugsFor({ title: "Новости" }, { slugify: () => "novosti" })[0], "novosti");
+});
+
+test("slugsFor keeps a slug while an edit leaves the words of the title", () => {
+  const before = { title: "My trip", slug: "my-trip-2" };
+  assert.deepEqual(slugsFor({ title: "My Trip!" }, { before }), ["my-trip-2"]);
+  assert.equal(slugsFor({ title: "My tea" }, { before })[0], "my-tea");
+  assert.deepEqual(slugsFor({ title: "My trip", slug: "rome" }, { before }), ["rome"]);
+});
+
+test("slugsFor refuses a value that is no text, and an unknown option", () => {
+  assert.throws(() => slugsFor({ title: 5 }), { name: "InvalidRequest", field: "title" });
+  assert.throws(() => slugsFor({ slug: ["a"] }), { name: "InvalidRequest", field: "slug" });
+  assert.throws(() => slugsFor({}, { old: {} }), { name: "InvalidRequest", field: "old" });
 });
 
 for (const { policy, start, options, slugs } of JSON.parse(process.env.POSTS)) {
