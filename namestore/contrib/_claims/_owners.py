@@ -29,11 +29,9 @@ class Use(IntEnum):
 def as_owners(values: Iterable[object], use: Use, prefix: str) -> Iterator[str]:
     """Yields the owners for the values of a column.
 
-    A scope counts only if it is a UUID. A scope such as 17 or "news" can be the owner of another
-    application's name, which the erasure would release.
+    A scope counts only if it is a UUID or has a prefix. A bare scope such as 17 or "news" can be
+    the owner of another application's name, which the erasure would release.
     """
     for text in filter(None, map(spelled, values)):
-        if use is not Use.REFERRED_SCOPE:
+        if use is not Use.REFERRED_SCOPE or prefix or _UUID.fullmatch(text):
             yield prefix + text
-        elif _UUID.fullmatch(text):
-            yield text

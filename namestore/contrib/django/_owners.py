@@ -31,8 +31,8 @@ def owners_of(row: models.Model, *, using: str | None = None) -> list[str]:
     Call it before the deletion, and erase these owners afterwards. It only reads the database.
 
     It includes rows that have no name now, and columns that `protect` guards, with their prefixes.
-    It also includes a deleted row's UUID that is the scope of names. It leaves out an owner that is
-    a foreign key to a row that stays.
+    It also includes a deleted row's key that is the scope of names, if it is a UUID or has a
+    prefix. It leaves out an owner that is a foreign key to a row that stays.
 
     It cannot see rows in other databases, or rows that are deleted by a signal's receiver, by your
     own `delete` method, or by a trigger or a cascade that the models do not declare.
@@ -99,13 +99,14 @@ def _owner_columns(any_model: type[models.Model], using: str) -> Iterator[_Owner
                     yield _OwnerColumn(Use.REFERRED_SCOPE, *_referred_identity(scope))
 
         keys = {each.column: each for each in model._meta.local_concrete_fields if each.is_relation}
-        for owner, scope, prefix in protected.get(table_name(model), ()):
+        for owner, prefix, scope, scope_prefix in protected.get(table_name(model), ()):
             if owner in keys:
                 yield _as_text(Use.REFERRED_OWNER, *_referred_column(keys[owner]), prefix, using)
             else:
                 yield _as_text(Use.OWNER, model, owner, prefix, using)
             if scope in keys:
-                yield _as_text(Use.REFERRED_SCOPE, *_referred_column(keys[scope]), "", using)
+                referred = _referred_column(keys[scope])
+                yield _as_text(Use.REFERRED_SCOPE, *referred, scope_prefix, using)
 
 
 def _referred_identity(key: Any) -> tuple[type[models.Model], str]:

@@ -8,6 +8,8 @@ claims user:alice at the registry, and settles the claim once the transaction ha
                       policy_fit                check that the column fits its namespace
                       connections, objects      open transactions, and create the shared objects
                       triggers, columns, rules  create the triggers, and store the column's rule
+                      conditions, spellings     check --where, and that a person has one spelling
+                      repeating                 read the options of all columns from their rules
                       rows, owners, servers     register the names of the existing rows
                       giving_way                end a wait for a row if a migration needs the table
     in the database   objects.sql               what the triggers run; begin reading here

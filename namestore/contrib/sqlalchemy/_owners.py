@@ -48,8 +48,8 @@ def owners_of(session: orm.Session, row: object, *more: object) -> list[str]:
     otherwise only reads the database. With asyncio, call `await session.run_sync(owners_of, user)`.
 
     It includes rows that have no name now, and columns that `protect` guards, with their prefixes.
-    It also includes a deleted row's UUID that is the scope of names. It leaves out an owner that is
-    a foreign key to a row that stays.
+    It also includes a deleted row's key that is the scope of names, if it is a UUID or has a
+    prefix. It leaves out an owner that is a foreign key to a row that stays.
 
     It follows relationships with the cascade `delete`, and foreign keys with `ondelete="CASCADE"`.
     It cannot see rows that are deleted by your own code, by an event's listener, or by a trigger or
@@ -148,10 +148,11 @@ def _owner_columns(connection: sa.Connection, metadata: sa.MetaData) -> list[_Ow
         # Triggers read the text of a column. The model may convert its values, or lack it.
         by_name = {each.name: each for each in table.columns}
         name = TableName(connection.schema_for_object(table) or "", table.name)
-        for owner, scope, prefix in protected.get(name, ()):
+        for owner, owner_prefix, scope, scope_prefix in protected.get(name, ()):
             if owner not in by_name:
-                found.append(_OwnerColumn(Use.OWNER, table, _as_text(owner), prefix))
+                found.append(_OwnerColumn(Use.OWNER, table, _as_text(owner), owner_prefix))
             for use, column in _identifying(by_name.get(owner), by_name.get(scope)):
+                prefix = scope_prefix if use is Use.REFERRED_SCOPE else owner_prefix
                 found.append(_OwnerColumn(use, column.table, _as_text(column.name), prefix))
     return found
 
