@@ -102,12 +102,14 @@ def test_both_frameworks_return_the_owners_that_the_registry_has(
     site.start_agents("--timeout", "60")
     site.protect("public.users.name")
     site.protect("tenant.users.name", "--namespace", "tenant", "--owner-prefix", "tenant.")
-    site.protect("posts.name", "--owner-column", "uid")
+    scope = "--scope-column", "author_id", "--scope-prefix", "author.", "--despite-owners"
+    site.protect("posts.name", "--owner-column", "uid", *scope)
     site.protect("codes.name")
-    site.protect("codes.alias", "--namespace", "alias", "--owner-column", "user_id")
+    owner = "--owner-column", "user_id", "--despite-owners"
+    site.protect("codes.alias", "--namespace", "alias", *owner)
     site.run(ROWS)
-    hers = "users:marta", "posts:divorce", "codes:secret", "alias:mk"
-    wanted = [record.owner for record in names.lookup_many(hers)]
+    hers = "users:marta", "posts:author.17/divorce", "codes:secret", "alias:mk"
+    wanted = [record.owner for record in names.lookup_many(hers)] + ["author.17"]
     assert wanted[0] == f"{site.name}.users.17"
 
     for first, *others in (

@@ -64,7 +64,8 @@ def test_all_rows_arrive_without_namestores_tables(
 
 def as_version_1(site: Site) -> None:
     site.root.execute(
-        "DROP TABLE namestore_data.zz_end; UPDATE namestore_data.settings SET version = 1; "
+        "DROP TABLE namestore_data.scope_prefixes, namestore_data.zz_end; "
+        "UPDATE namestore_data.settings SET version = 1; "
         "UPDATE namestore_data.rules SET condition = ltrim(condition, chr(10))"
     )
 

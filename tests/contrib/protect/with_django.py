@@ -89,7 +89,11 @@ def main() -> None:
 
     assert "--scope-column author_id" in unprotected()
     protect("dj_member.name", "dj")
-    protect("dj_post.slug", "dj-post", "--scope-column", "author_id")
+    scope = "dj_post.slug", "dj-post", "--scope-column", "author_id", "--scope-prefix"
+    protect(*scope, "member.", "--despite-owners")
+    with pytest.raises(errors.ConfigError, match="do not match the field"):
+        Post(author=alice).save()
+    protect(*scope, "", "--new-scope")
     assert "dj-post" not in unprotected()
     here.bulk_create([Member(name="bob"), Member(name="carl"), Member(name="dora")])
     here.filter(name="carl").update(name="carla")
