@@ -11,6 +11,8 @@ from typing import Self
 
 # The message for a name without a refusal of its own, in an all-or-nothing request that failed.
 NOT_TRIED = "This name was not registered, because another name in the request was refused."
+# Why an erasure often finds no owner.
+OWNERS_HAVE_PREFIXES = "protect and MongoDB put a prefix before an id, as in eu.users.17 and int:17"
 
 
 class Refusal(StrEnum):
