@@ -1,4 +1,4 @@
-"""Staff take a name away and erase an owner in Chromium, beside a protected table."""
+"""In Chromium, staff take a name from a protected row, erase its owner, and transfer the name."""
 
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -76,3 +76,14 @@ def test_staff_take_a_name_from_a_squatter_and_erase_its_owner(
         assert site.fails(comes_back) == TAKEN
         assert site.run("SELECT name FROM mall") == ["ann"]
         assert history("ann") == [api.owner_of("mall:ann")]
+
+        # Ann gets the name while the word stays reserved.
+        page.goto("/#/name/mall:support")
+        page.reload()
+        press(page, "Transfer to an account…")
+        page.get_by_role("dialog").get_by_label("Owner").fill(api.owner_of("mall:ann"))
+        press(page, "Continue", "Reserve")
+        button(page, "Confirm…").wait_for()
+        assert site.fails(comes_back) == TAKEN
+        site.run("UPDATE mall SET name = 'support' WHERE name = 'ann'")
+        assert api.words_of("mall") == ["support"]
