@@ -710,14 +710,18 @@ class ResetDatabaseResponse(_message.Message):
     CLAIMS_FIELD_NUMBER: _builtins.int
     EXAMPLES_FIELD_NUMBER: _builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    NAMES_KEPT_FIELD_NUMBER: _builtins.int
     names: _builtins.int
+    """The names that became free. A dry run also counts those that only a claim has."""
     held_back: _builtins.int
     claims: _builtins.int
     next_page_token: _builtins.str
     """Empty: the reset is complete."""
+    names_kept: _builtins.int
+    """The names that only lost this label. They stay taken, because other databases have them too."""
     @_builtins.property
     def examples(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 5 of the names."""
+        """Up to 5 of the names that became free."""
 
     def __init__(
         self,
@@ -727,10 +731,11 @@ class ResetDatabaseResponse(_message.Message):
         claims: _builtins.int = ...,
         examples: _abc.Iterable[_builtins.str] | None = ...,
         next_page_token: _builtins.str = ...,
+        names_kept: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "examples", b"examples", "held_back", b"held_back", "names", b"names", "next_page_token", b"next_page_token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "examples", b"examples", "held_back", b"held_back", "names", b"names", "names_kept", b"names_kept", "next_page_token", b"next_page_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -701,6 +701,7 @@ export interface components {
             claims: number;
             examples: string[];
             nextPageToken: string;
+            namesKept: number;
         };
         RegisterManyResponse: {
             succeeded: boolean;

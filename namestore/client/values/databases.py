@@ -158,16 +158,20 @@ class DatabaseReset:
     """What a reset has freed, or would free.
 
     Attributes:
-        names: The number of names. A dry run also counts those that only a claim has.
+        names: The number of names that became free. A dry run also counts those that only a claim
+            has.
         held_back: The number of hold-backs.
         claims: The number of claims that were not settled.
-        examples: Up to 5 of the names.
+        examples: Up to 5 of the names that became free.
+        names_kept: The number of names that only lost the label. They stay taken, because other
+            databases have them too.
     """
 
     names: int = 0
     held_back: int = 0
     claims: int = 0
     examples: tuple[str, ...] = ()
+    names_kept: int = 0
 
 
 def database_from(message: databases_pb2.Database) -> Database:
@@ -228,6 +232,7 @@ def with_page(total: DatabaseReset, page: databases_pb2.ResetDatabaseResponse) -
         total.held_back + page.held_back,
         total.claims + page.claims,
         (*total.examples, *page.examples)[:EXAMPLES_MAX],
+        total.names_kept + page.names_kept,
     )
 
 
