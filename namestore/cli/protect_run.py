@@ -87,7 +87,8 @@ class ProtectRun:
             return DONE
         if installed.former_prefix and self.dry_run:
             former = installed.former_prefix
-            line = f"{rule.column} is unchanged; UUIDs would replace the owners {former}*"
+            new = f"{installed.prefix}*" if installed.prefix else "UUIDs"
+            line = f"{rule.column} is unchanged; {new} would replace the owners {former}*"
             self.session.result(line, {"column": rule.column, "former_prefix": former})
             return DONE
 
@@ -107,7 +108,7 @@ class ProtectRun:
         db, settings, fix = self.db, installed.settings, not self.dry_run
         if installed.former_prefix:
             changed = rows.change_owners(db, self.store, installed, tell)
-            tell(f"{counted(changed, 'name')} got a UUID as owner")
+            tell(f"{counted(changed, 'name')} got a new owner")
         source = rows.ProtectedRows(self.url, db, settings, installed.namespace, tell, installed)
         if not fix:  # the registry must not note a dry run
             source.identities = {self.database: ""}

@@ -143,6 +143,20 @@ def test_an_owner_that_refers_to_the_users_is_spelled_as_theirs(names: NameStore
     assert list(held(names, t).values()) == list(held(names, u).values())
 
 
+def test_owners_with_another_prefix_are_handed_over(names: NameStore, eu: Site) -> None:
+    u, t = tables(eu)
+    eu.run(f"INSERT INTO {t} (author, name) VALUES (1, 'ann@example.org')")
+    eu.protect(f"{u}.name")
+    column = f"{t}.name", "--owner-column", "author"
+    eu.protect(*column, "--despite-owners")
+    prefix = "--owner-prefix", f"{eu.name}.{u}."
+    assert eu.try_protect(*column, *prefix).code == 2
+    assert eu.try_protect(*column, "--owner-prefix", "typo.", "--new-owners").code == 2
+    for _ in range(2):
+        assert "warning" not in eu.protect(*column, *prefix, "--new-owners")
+        assert list(held(names, t).values()) == list(held(names, u).values())
+
+
 def test_a_second_column_cannot_forget_the_owner_column(names: NameStore, eu: Site) -> None:
     u, t = tables(eu)
     eu.run(f"UPDATE {u} SET email = 'ann@example.org'")
