@@ -1,5 +1,6 @@
 // Sign-up, log-in and a profile. Only the sweep and the status 503 are there for namestore.
 
+import { setTimeout } from "node:timers/promises";
 import express from "express";
 import session from "express-session";
 import mongoose from "mongoose";
@@ -61,5 +62,13 @@ app.use((error, _request, response, next) => {
   }
 });
 
-setInterval(() => User.names().sweep().catch(console.error), SWEEP_MS);
+// The pause begins when a sweep has ended, because the first sweep reads all users.
+async function keepSweeping() {
+  while (true) {
+    await setTimeout(SWEEP_MS);
+    await User.names().sweep().catch(console.error);
+  }
+}
+
+keepSweeping();
 app.listen(PORT, "127.0.0.1");

@@ -31,7 +31,7 @@ import {
   sleep,
 } from "./stamps.js";
 import type { Document, Store } from "./store.js";
-import { heal } from "./sweeps.js";
+import { healAndCheck } from "./sweeps.js";
 import { watchedBy } from "./testing/watched.js";
 import { checkKeys } from "./transport.js";
 
@@ -265,7 +265,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
    * After a restore, it gives documents their names back. Any number of sweeps can run at once.
    *
    * The first sweep also reads all documents, to check that they have their names. That needs the
-   * right `list`.
+   * right `list`. A process runs one such check at a time, and its other sweeps wait for the result.
    *
    * @param options Writers that began less than `graceMs` (10,000) ago are not disturbed.
    * @throws {DocumentsSkipped} It could not handle some documents. All others were swept.
@@ -277,7 +277,7 @@ export class UniqueNames<Field extends string, Other extends string = never> {
     const { graceMs = GRACE_MS } = options;
     if (!(graceMs >= 0))
       throw new InvalidRequest("graceMs must be at least 0", { field: "graceMs" });
-    return translated(this.#stamps.sweep(graceMs, heal));
+    return translated(this.#stamps.sweep(graceMs, healAndCheck));
   }
 
   /**

@@ -8,8 +8,8 @@
  *
  * A site can also add a field, and forget to reconcile. The sweep cannot register the old
  * documents: it may run on a copy, or before the policy. So it *checks* them in a dry run, and
- * fails if one lacks its name. Python does the same, and namestore/contrib/reconcile/_sweeps.py
- * describes the *results* that both store.
+ * fails if one lacks its name. It stores the *result*, so that the next sweep need not read them
+ * again; see results.ts. Python does the same.
  */
 
 import type { Adoption, Database } from "./api.js";
@@ -17,10 +17,23 @@ import { ConfigError, DocumentsSkipped } from "./errors.js";
 import type { NameField } from "./fields.js";
 import { Run, type RunOptions, reconcile } from "./reconcile.js";
 import type { Difference } from "./report.js";
+import {
+  hasNoOldDocuments,
+  hasPassed,
+  passingResult,
+  type Result,
+  resultFrom,
+  resultKey,
+  textOf,
+} from "./results.js";
 import type { Skipped, Stamps } from "./stamps.js";
+import { Turns } from "./turns.js";
 
 const SUSPECT = ["missing", "adopted", "refused", "wrong database", "pending"];
-const NOTHING_TO_REPAIR = "passed 0";
+
+// A check reads all documents, which can take longer than a minute. Without turns, a timer would
+// start a further check each minute, and together they would overload the registry.
+const CHECKS = new Turns<Findings>();
 
 const HEALING = {
   fix: true,
@@ -37,38 +50,15 @@ const HEALING = {
  * @param record What the registry knows about the collection's label.
  * @throws {ConfigError} A document lacks its name, and none was skipped.
  */
-export async function heal(stamps: Stamps, record: Database): Promise<Skipped> {
-  const { fields, label, store } = stamps.collection;
+export async function healAndCheck(stamps: Stamps, record: Database): Promise<Skipped> {
   const run = new Run(stamps, HEALING, record.identity);
-  // A restored dump is a new collection, and no position says how old its documents are. So it is
-  // compared in full, once: `databases replace` sets the record's position to 0, and this sets it.
-  if (record.replaced.length > 0 && record.position === "0") {
-    if (!(await healAll(run, fields))) return run.skipped;
-    await label.report(record.identity, { position: record.revision });
-  }
-
-  const place = `${stamps.database}.${record.identity}`;
-  const keyOf = ({ namespace, path }: NameField) => `checked.${place}.${namespace}.${path}`;
-  const results = new Map<NameField, string | null>();
-  for (const field of fields) results.set(field, await store.positions.get(keyOf(field)));
-
-  const before = await store.positions.get(`position.${place}`);
-  const position = await run.followChanges(before ?? "0").catch(async (error) => {
-    if (Object(error).reason !== "REVISION_COMPACTED") throw error;
-    // The registry no longer has these changes. The first sweep just begins at the present.
-    if (before === null) return record.revision;
-    const passed = fields.filter((each) =>
-      hasNoOldDocuments(record, each, results.get(each) ?? ""),
-    );
-    return !passed.length || (await healAll(run, passed)) ? record.revision : before;
-  });
-  if (position !== before) await store.positions.move(`position.${place}`, before, position);
+  if (!(await healSuccessor(run, record))) return run.skipped;
+  await heal(run, record);
 
   let example: string | undefined;
-  for (const [field, stored] of results) {
-    const { result, name } = await check(run, record, field, stored);
-    if (result !== stored) await store.positions.move(keyOf(field), stored, result);
-    example ??= name;
+  for (const field of stamps.collection.fields) {
+    const lackingName = await checkIfDue(run, record, field);
+    example ??= lackingName;
   }
   if (example && !run.skipped.length) {
     throw new ConfigError(
@@ -81,11 +71,39 @@ export async function heal(stamps: Stamps, record: Database): Promise<Skipped> {
   return [...new Map(run.skipped.map((each) => [each.key, each])).values()];
 }
 
-/** Returns true if a check has shown that only a restore can explain a missing name. */
-function hasNoOldDocuments(record: Database, field: NameField, result: string): boolean {
-  // Without its comparison, the check was made against another registry.
-  if (result.startsWith("passed ") && passingResult(record, field) === "passed") return false;
-  return result.startsWith("passed") || result === "undecided";
+/**
+ * Compares all documents of a collection that has replaced another. Returns false if the next sweep
+ * must compare again.
+ *
+ * A restored dump is a new collection, and no position says how old its documents are. So it is
+ * compared in full, once: `databases replace` sets the record's position to 0, and this sets it.
+ */
+async function healSuccessor(run: Run, record: Database): Promise<boolean> {
+  const { fields, label } = run.stamps.collection;
+  const isDue = record.replaced.length > 0 && record.position === "0";
+  if (!isDue) return true;
+  if (!(await healAll(run, fields))) return false;
+  await label.report(record.identity, { position: record.revision });
+  return true;
+}
+
+/** Heals the documents that the registry's changes concern, and stores the new position. */
+async function heal(run: Run, record: Database): Promise<void> {
+  const { fields, store } = run.stamps.collection;
+  const key = `position.${record.label}.${record.identity}`;
+  const before = await store.positions.get(key);
+  const position = await run.followChanges(before ?? "0").catch(async (error) => {
+    if (Object(error).reason !== "REVISION_COMPACTED") throw error;
+    // The registry no longer has these changes. The first sweep just begins at the present.
+    if (before === null) return record.revision;
+    const passed: NameField[] = [];
+    for (const field of fields) {
+      const result = resultFrom(await store.positions.get(resultKey(record, field)));
+      if (hasNoOldDocuments(record, field, result)) passed.push(field);
+    }
+    return !passed.length || (await healAll(run, passed)) ? record.revision : before;
+  });
+  if (position !== before) await store.positions.move(key, before, position);
 }
 
 /** Returns false if a missing name was pending, so that the next sweep must compare again. */
@@ -107,19 +125,49 @@ async function compare(run: Run, options: RunOptions): Promise<void> {
   });
 }
 
-/** The result to store, and a name that a document lacks. */
-type Checked = { result: string; name?: string };
+/** The result to store. If that is "lacks", `name` is the name of its document. */
+type Checked = { result: Result; name?: string };
 
-/** Finds out whether a document lacks its name. `stored` is the result of the last check. */
-async function check(
-  run: Run,
-  record: Database,
+/** Checks a field, unless it has passed. Returns a name that a document lacks. */
+async function checkIfDue(run: Run, record: Database, field: NameField) {
+  const key = resultKey(record, field);
+  const { positions } = run.stamps.collection.store;
+  const stored = await positions.get(key);
+  if (hasPassed(record, field, resultFrom(stored))) {
+    const text = textOf(passingResult(record, field));
+    if (text !== stored) await positions.move(key, stored, text);
+    return undefined;
+  }
+  const { name, skipped } = await CHECKS.take(key, () => checkAndStore(run.stamps, record, field));
+  run.skipped.push(...skipped);
+  return name;
+}
+
+/** What a check has found, for each sweep that has waited for it. */
+type Findings = { name?: string | undefined; skipped: Skipped };
+
+/** Checks a field, unless another sweep has done that while this one waited for its turn. */
+async function checkAndStore(
+  stamps: Stamps,
+  earlier: Database,
   field: NameField,
-  stored: string | null,
-): Promise<Checked> {
-  if (hasPassed(record, field, stored)) return { result: passingResult(record, field) };
-  if (stored?.startsWith("lacks ")) {
-    const checked = await judge(run, field, [stored.slice("lacks ".length)]);
+): Promise<Findings> {
+  const { label, store } = stamps.collection;
+  const key = resultKey(earlier, field);
+  const stored = await store.positions.get(key);
+  const record = await label.report(earlier.identity, { dryRun: true });
+  const last = resultFrom(stored);
+  if (hasPassed(record, field, last)) return { skipped: [] };
+  const run = new Run(stamps, HEALING, record.identity);
+  const { result, name } = await check(run, field, last);
+  if (textOf(result) !== stored) await store.positions.move(key, stored, textOf(result));
+  return { name, skipped: run.skipped };
+}
+
+/** Finds out whether a document lacks its name. `last` is the result of the last check. */
+async function check(run: Run, field: NameField, last: Result | null): Promise<Checked> {
+  if (last?.kind === "lacks") {
+    const checked = await judge(run, field, [last.owner]);
     if (checked?.name) return checked;
   }
   const suspects: string[] = [];
@@ -129,20 +177,8 @@ async function check(
   await compare(run, { mayOverride: false, isKept: true, fields: [field], onDifference });
   const checked = await judge(run, field, suspects);
   if (checked) return checked;
-  const now = await run.stamps.collection.label.report(record.identity, { dryRun: true });
+  const now = await run.stamps.collection.label.report(run.identity, { dryRun: true });
   return { result: passingResult(now, field) };
-}
-
-/** Returns true if a check has passed, and the registry has had no doubtful comparison since. */
-function hasPassed(record: Database, field: NameField, result: string | null): boolean {
-  if (!result?.startsWith("passed")) return false;
-  return [result, NOTHING_TO_REPAIR].includes(passingResult(record, field));
-}
-
-/** Returns the result of a check that passes now. Without a comparison, it has no number. */
-function passingResult({ namespaces }: Database, { namespace }: NameField): string {
-  const comparison = namespaces.find(({ name }) => name === namespace)?.comparison;
-  return comparison ? `passed ${comparison.missing ?? "0"}` : "passed";
 }
 
 /** Checks the documents of some owners. Returns nothing if no name is lacking or pending. */
@@ -163,10 +199,10 @@ async function judge(run: Run, field: NameField, owners: readonly string[]) {
       const { outcome, record } = answer;
       const isUnconfirmed = record?.pending && record.modRevision === record.createRevision;
       if (outcome === "PENDING" || isUnconfirmed) {
-        checked = { result: "undecided" };
+        checked = { result: { kind: "undecided" } };
       } else if (lacksName(answer, database)) {
         const isStillThere = (await nameOf(owner)) === name; // it may have changed just now
-        if (isStillThere) checked = { result: `lacks ${owner}`, name };
+        if (isStillThere) checked = { result: { kind: "lacks", owner }, name };
       }
     });
     if (checked?.name) break;

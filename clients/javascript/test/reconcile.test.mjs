@@ -183,7 +183,7 @@ test("a rebuild from documents records the copies, and shares the other names", 
 });
 
 /** Returns a site with the old document judy. Its sweeps return whether they have read all. */
-async function oldSite() {
+async function oldSite(onScan = () => {}) {
   const old = await site();
   const { collection, database, namespace } = old;
   await collection.insertOne({ _id: "j", username: "judy" });
@@ -191,6 +191,7 @@ async function oldSite() {
   let scans = 0;
   function scan(...given) {
     scans++;
+    onScan(database);
     return store.scan(...given);
   }
   const fields = { username: namespace };
@@ -217,6 +218,58 @@ test("sweeps fail until the old documents are registered, and read them only twi
   assert.deepEqual(await held(), { carol: ["c"] });
   await users.reconcile({ fix: true });
   assert.deepEqual([await passes(), await passes()], [true, false]);
+});
+
+test("a process runs one check at a time, and all sweeps that wait for it get its result", async () => {
+  const scanned = [];
+  const note = (label) => scanned.push(label);
+  const [alone, one, other] = [await oldSite(note), await oldSite(note), await oldSite(note)];
+  await alone.fails();
+  const scansOfCheck = scanned.splice(0).length;
+  await Promise.all([one, other, one, other, one].map((each) => each.fails()));
+  const turns = [scanned[0], scanned.at(-1)];
+  assert.deepEqual(turns.toSorted(), [one.database, other.database].toSorted());
+  assert.deepEqual(
+    scanned,
+    turns.flatMap((label) => Array(scansOfCheck).fill(label)),
+  );
+});
+
+test("sweeps that overlap share an undecided check, also after a check has thrown", async () => {
+  const broken = await oldSite(() => assert.fail("the scan is broken"));
+  await assert.rejects(broken.users.sweep(), /the scan is broken/);
+
+  const { collection, database, namespace } = await oldSite();
+  const claim = { database: unique("us"), owner: "other", names: [`${namespace}:judy`] };
+  await client.claims.claim(unique("c"), claim);
+  const store = mongodb(collection);
+  /** Returns the number of scans. The first begins once each sweep has read the stored result. */
+  async function scansOf(sweeps) {
+    const haveRead = Array.from({ length: sweeps }, () => Promise.withResolvers());
+    let scans = 0;
+    async function* scan(...given) {
+      await Promise.all(haveRead.map(({ promise }) => promise));
+      scans++;
+      yield* store.scan(...given);
+    }
+    function sweep({ resolve }) {
+      async function get(key) {
+        const value = await store.positions.get(key);
+        if (key.startsWith("checked.")) resolve();
+        return value;
+      }
+      const own = { ...store, scan, positions: { ...store.positions, get } };
+      return new UniqueNames({
+        client,
+        store: own,
+        database,
+        fields: { username: namespace },
+      }).sweep();
+    }
+    await Promise.all(haveRead.map(sweep));
+    return scans;
+  }
+  assert.equal(await scansOf(3), await scansOf(1));
 });
 
 test("a sweep fails for a document whose name is recorded under another label", async () => {

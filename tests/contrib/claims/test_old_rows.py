@@ -11,12 +11,22 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, mapped_column
 
-from namestore import PRESETS
+from namestore import PRESETS, NameStore
+from namestore.client.values.databases import Comparison
 from namestore.contrib._claims import SOURCES, STATE
+from namestore.contrib.reconcile._results import (
+    Lacks,
+    Passed,
+    Result,
+    Undecided,
+    last_comparison,
+    result_from,
+    text_of,
+)
 from namestore.contrib.sqlalchemy import attach, unique_name
 from namestore.contrib.sqlalchemy._reconcile import _named_rows
 from namestore.errors import ConfigError, RevisionCompacted
-from namestore.testing import MemoryStore
+from namestore.testing import MemoryStore, registry
 from tests.contrib.claims.pages import Base, Page, Site
 from tests.contrib.claims.test_labels import admit_as_successor, lost, rename
 from tests.support.labels import identity_of
@@ -56,9 +66,14 @@ def assert_fails(site: Site, name: str) -> None:
         site.database.sweep()
 
 
-def forbid_reading_all_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+def comparison(site: Site) -> Comparison:
+    return last_comparison(site.names.databases.get("eu"), "page")
+
+
+def forbid_reading_all_rows(monkeypatch: pytest.MonkeyPatch, *, but: str = "") -> None:
     def read(connection, field, schema, owners):
-        assert owners is not None, "the sweep reads all rows"
+        table = field.columns[0].table.name
+        assert owners is not None or table == but, f"the sweep reads all rows of {table}"
         return _named_rows(connection, field, schema, owners)
 
     monkeypatch.setattr("namestore.contrib.sqlalchemy._reconcile._named_rows", read)
@@ -98,6 +113,7 @@ def test_the_failure_ends_with_the_last_old_row(site: Site) -> None:
             site, "DELETE FROM pages WHERE id = (SELECT min(id) FROM pages WHERE name != 'new')"
         )
     site.database.sweep()
+    assert comparison(site).missing == 0  # a sweep may replace the comparison of a sweep
 
 
 def test_a_copy_with_a_new_label_changes_no_record(
@@ -142,6 +158,95 @@ def test_a_registry_that_has_not_seen_the_rows_gets_none_from_a_sweep(
     site.names.databases.report("eu", identity_of(site.names), forgets=["page"])
     drop_the_feed(site, monkeypatch)
     assert_fails(site, "page:old")
+
+
+def test_a_result_holds_for_one_registry(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.database.sweep()
+    with registry() as own_registry:  # the database is now a copy
+        site.names, site.database = own_registry, attach(site.engine, own_registry, database="eu")
+        site.begin(Page(name="first")).commit()
+        site.database.reconcile(Base.metadata)  # so this registry has a comparison, too
+        drop_the_feed(site, monkeypatch)
+        assert_fails(site, "page:new")
+        assert site.held() == ["page:first"]
+
+
+@pytest.mark.parametrize("old_name", ("old", "new"), ids=("free", "duplicate"))
+@pytest.mark.parametrize("has_feed", (True, False))
+def test_a_sweep_ends_no_warning_about_a_table_that_it_does_not_read(
+    site: Site, monkeypatch: pytest.MonkeyPatch, old_name: str, has_feed: bool
+) -> None:
+    if not has_feed:  # only rows that have passed are compared in its place
+        site.database.sweep()
+        drop_the_feed(site, monkeypatch)
+    Folders.metadata.create_all(site.engine)
+    add_old(site, old_name, table="folders")
+    site.database.reconcile([Base.metadata, Folders.metadata])
+    warning = comparison(site)
+    assert warning.missing + warning.differences == 1
+    site.database.sweep()
+    assert comparison(site) == warning
+    if has_feed:
+        forbid_reading_all_rows(monkeypatch)
+        site.database.sweep()
+
+
+def test_a_further_column_costs_a_check_of_its_own_rows(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.database.sweep()
+    Folders.metadata.create_all(site.engine)
+    site.begin(Folder(name="first")).commit()
+    forbid_reading_all_rows(monkeypatch, but="folders")
+    monkeypatch.setattr(NameStore, "list", lambda *_, **__: pytest.fail("it lists all names"))
+    site.database.sweep()
+    forbid_reading_all_rows(monkeypatch)
+    site.database.sweep()
+
+
+@pytest.mark.parametrize("record", ("pending", "of another database"))
+def test_a_further_column_does_not_pass_on_a_doubtful_record(site: Site, record: str) -> None:
+    site.database.sweep()
+    Folders.metadata.create_all(site.engine)
+    site.begin(Folder(name="first")).commit()
+    owner = uuid4()
+    execute(site, f"INSERT INTO folders VALUES ('{owner.hex}', 'old')")
+    if record == "pending":
+        site.names.claims.claim("sign-up", "us", "stranger", names=["page:old"])
+        site.database.sweep()
+        site.names.claims.settle("us", rolled_back=["sign-up"])
+    else:
+        site.names.databases.register_many(["page:old"], str(owner), database="us")
+    assert_fails(site, "page:old")
+
+
+def test_without_the_feed_a_further_column_is_checked_and_the_others_are_healed(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.database.sweep()
+    with lost(str(site.engine.url), "pages"):
+        rename(site, "new", None)
+    Folders.metadata.create_all(site.engine)
+    add_old(site, "old", table="folders")
+    site.begin(Folder(name="first")).commit()
+    drop_the_feed(site, monkeypatch)
+    assert_fails(site, "page:old")
+    assert site.held() == ["page:first", "page:new"]
+
+
+@pytest.mark.parametrize(
+    ("text", "result"),
+    (
+        ("passed", Passed(None)),
+        ("passed 0", Passed(0)),
+        ("passed 12", Passed(12)),
+        ("lacks an owner", Lacks("an owner")),
+        ("undecided", Undecided()),
+    ),
+)
+def test_results_keep_their_stored_texts(text: str, result: Result) -> None:
+    assert (result_from(text), text_of(result)) == (result, text)
+    assert result_from(f"un{text}") is None
 
 
 def test_a_successor_heals_all_rows_that_had_passed(
