@@ -1,9 +1,13 @@
-// For staff: `node erase.js ID` deletes an account with its posts, and erases their past.
+// For staff: `node erase.js eu 17` deletes an account with its posts, and erases their past.
 import pg from "pg";
 import { connect } from "./names.js";
 
-const id = process.argv[2].toLowerCase(); // PostgreSQL takes capitals, but an owner must be exact
+const [region, id] = process.argv.slice(2);
+// PostgreSQL would also take 017, but an owner must be exact.
+if (!/^[1-9]\d*$/.test(id)) throw new Error("give a region and an id, as in: node erase.js eu 17");
+
 const names = connect(process.env);
-await new pg.Pool({ allowExitOnIdle: true }).query("DELETE FROM users WHERE id = $1", [id]);
-await names.erase(id);
+const db = new pg.Pool({ database: region, allowExitOnIdle: true });
+await db.query("DELETE FROM users WHERE id = $1", [id]);
+await names.erase(`${region}.users.${id}`);
 console.log("erased");

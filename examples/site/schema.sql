@@ -1,11 +1,14 @@
 CREATE TABLE users (
-    id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
-    username text NOT NULL UNIQUE
+    id serial PRIMARY KEY,
+    username text NOT NULL UNIQUE,
+    email text UNIQUE
 );
 CREATE TABLE posts (
-    id uuid PRIMARY KEY,
-    author uuid REFERENCES users ON DELETE CASCADE,  -- NULL: anonymous
+    id serial PRIMARY KEY,
+    author integer REFERENCES users ON DELETE CASCADE,  -- NULL: anonymous
+    title text,
     slug text NOT NULL,
     msg text,
-    UNIQUE (author, slug)
+    CONSTRAINT posts_slug_key UNIQUE (author, slug)
 );
+CREATE UNIQUE INDEX posts_anonymous_key ON posts (slug) WHERE author IS NULL;

@@ -1,4 +1,4 @@
-// `node server.js eu` serves one region. pg reads PGDATABASE, PGHOST and so on.
+// `node server.js eu` serves one region. Its database has the same name. pg reads PGHOST and so on.
 import { serve } from "@hono/node-server";
 import pg from "pg";
 import { connect } from "./names.js";
@@ -9,7 +9,7 @@ const region = process.argv[2];
 if (!regions[region]) throw new Error("give a region, as in: node server.js eu");
 
 // Without a listener, a restart of the database would end the process.
-const db = new pg.Pool().on("error", console.error);
+const db = new pg.Pool({ database: region }).on("error", console.error);
 const { fetch } = site({ db, names: connect(process.env), region, regions });
 const { hostname, port } = new URL(regions[region]);
 serve({ fetch, hostname, port }, () => console.log(`${region} serves ${regions[region]}`));

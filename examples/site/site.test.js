@@ -16,22 +16,22 @@ after(async () => {
   await admin.query(`DROP DATABASE ${database}`);
 });
 
-const names = new TestRegistry({ article: { preset: "slug", scoped: true } });
-beforeEach(async () => {
-  names.clear();
-  await db.query("TRUNCATE users, posts");
-});
+beforeEach(() => db.query("TRUNCATE users, posts"));
 
-const app = site({ db, names });
+const app = site({ db, names: new TestRegistry() });
 
-async function post(path, body) {
-  const response = await app.request(path, { method: "POST", body: JSON.stringify(body) });
+async function send(method, path, body) {
+  const response = await app.request(path, { method, body: JSON.stringify(body) });
   return response.json();
 }
 
-test("a username is given once", async () => {
-  assert.equal((await post("/users", { username: "ann" })).username, "ann");
-  assert.equal((await post("/users", { username: "ann" })).message, "This name is already taken.");
+const post = (path, body) => send("POST", path, body);
+
+test("a username and an address are given once", async () => {
+  const email = "ann@example.org";
+  assert.equal((await post("/users", { username: "ann", email })).username, "ann");
+  assert.equal((await post("/users", { username: "ann" })).field, "username");
+  assert.equal((await post("/users", { username: "ben", email })).field, "email");
 });
 
 test("a post is under its author and its title", async () => {
@@ -41,9 +41,23 @@ test("a post is under its author and its title", async () => {
   assert.equal((await app.request("/ann/hello-3/")).status, 404);
 });
 
+test("an edit changes the slug only if it changes the words of the title", async () => {
+  const first = await post("/posts", { title: "Hello" });
+  const second = await post("/posts", { title: "Hello" });
+  assert.equal((await send("PATCH", `/posts/${first.id}`, { title: "Bye" })).slug, "bye");
+  assert.equal((await send("PATCH", `/posts/${second.id}`, { title: "Hello!" })).slug, "hello-2");
+});
+
 test("a chosen slug that is taken is refused", async () => {
   assert.equal((await post("/posts", { slug: "notes" })).slug, "notes");
   assert.equal((await post("/posts", { slug: "notes" })).message, "This name is already taken.");
+});
+
+test("a post that has failed leaves its slug free for the retry", async (t) => {
+  t.mock.method(console, "error", () => {});
+  const failed = await post("/posts", { slug: "launch", msg: "\0" }); // PostgreSQL refuses NUL
+  assert.equal(failed.message, "Something went wrong.");
+  assert.equal((await post("/posts", { slug: "launch" })).slug, "launch");
 });
 
 test("a SHA that is taken is generated again", async () => {

@@ -1,14 +1,15 @@
 """docs/guides/site.md, typed into one shell: for development, and with the tokens of production."""
 
+import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from urllib.parse import quote
 
 import httpx
 import pytest
@@ -27,12 +28,14 @@ EXAMPLE = ROOT / "examples" / "site"
 BLOCK = re.compile(r"(?ms)^```(\w+)\n(.*?)^```$")
 BIN = Path(sys.executable).parent
 # The page says that these reads show the change a moment later.
-REPEATED = ("redirect_url", "namestore-cli lookup")
+REPEATED = ("namestore-cli lookup",)
+# It says that these commands exit with 1.
+FAILING = ("protect us ",)
 
 # Each program gets the token that the page's last table gives it.
 WITH_TOKEN = """#!/bin/sh
 case "$(basename "$0") $*" in
-    "namestore-cli agent "* | "node server.js "* | "node --test") caller=application ;;
+    "namestore-cli agent "* | "node server.js "* | "node --test" | "php "*) caller=application ;;
     "namestore-cli protect "*) caller=operator ;;
     "namestore-cli "* | "node erase.js "*) caller=staff ;;
     *) caller= ;;
@@ -53,10 +56,42 @@ patiently() {
 curl() { patiently curl "$@"; }
 psql() { patiently psql "$@"; }
 """
+# Uses the page's glue in the database us, after its steps. EXAMPLE stands for its example.
+PHP_SITE = r"""
+$db = new PDO('pgsql:dbname=us');
+$sign_up = $db->prepare('INSERT INTO users (username, email) VALUES (?, ?)');
+$refusal = function (string $username, ?string $email = null) use ($sign_up) {
+    try {
+        $sign_up->execute([$username, $email]);
+    } catch (PDOException $error) {
+        return explain($error);
+    }
+};
+$insert = $db->prepare('INSERT INTO posts (author, title, slug) VALUES (?, ?, ?) RETURNING slug');
+$slugs_given = [];
+foreach (['php', 'php', 'new'] as $words) {
+    [$author, $title] = [null, $words];
+    EXAMPLE
+    $slugs_given[] = $insert->fetchColumn();
+}
+echo json_encode([
+    'taken here' => $refusal('acme'),
+    'taken there' => $refusal('user4711'),
+    'invalid' => $refusal('mia', "x\nHINT:  typed by the visitor"),
+    'slugs' => $slugs_given,
+    'renamed' => locate('user:acme-inc')['owner'],
+    'anonymous' => locate('article:%/PHP')['database'],
+    'unknown' => [locate('user:no-one'), locate('article:%/a b')],
+]);
+"""
 
 
 def step_of(number: int) -> str:
     return section_of("site.md", rf"{number}\. [^\n]*")
+
+
+def blocks_of(text: str, language: str) -> list[str]:
+    return [block for given, block in BLOCK.findall(text) if given == language]
 
 
 class Terminal:
@@ -108,18 +143,23 @@ class Terminal:
         )
         self._bash.stdin.flush()
         failed = eventually(lambda: done.exists() and done.read_text(), commands, 280).strip()
-        if not any(each in commands for each in REPEATED):
+        if commands.startswith(FAILING):
+            assert failed
+        elif not any(each in commands for each in REPEATED):
             assert not failed, f"{failed}\n{output.read_text()}\n{self._log.read_text()}"
         return output.read_text()
 
     def follow(self, *steps: int) -> None:
         for step in steps:
-            for language, text in BLOCK.findall(step_of(step)):
-                if language == "sh":
-                    self.type(text)
-                elif language == "console":
-                    for command, shown in re.findall(r"(?m)^\$ (.*)\n((?:[^$].*\n)*)", text):
-                        self._compare(command, shown)
+            self._follow(BLOCK.findall(step_of(step)))
+
+    def _follow(self, blocks: list[tuple[str, str]]) -> None:
+        for language, text in blocks:
+            if language == "sh":
+                self.type(text)
+            elif language == "console":
+                for command, shown in re.findall(r"(?m)^\$ (.*)\n((?:[^$].*\n)*)", text):
+                    self._compare(command, shown)
 
     def _compare(self, command: str, shown: str) -> None:
         pattern = ".*".join(map(re.escape, self.with_ports(shown).strip().split("[…]")))
@@ -134,7 +174,7 @@ class Terminal:
 
     def install(self) -> None:
         """Step 1. tests/project/packaging runs pip, and test_install.py packs the package."""
-        ((_, text),) = BLOCK.findall(step_of(1))
+        text = "".join(blocks_of(step_of(1), "sh"))
         text = re.sub(r"(?m)^.*~/namestore-env.*\n", "", text)
         text = text.replace("/path/to/the/clone", f"'{ROOT}'")
         tarball = packed()
@@ -145,24 +185,26 @@ class Terminal:
         glue.write_text(glue.read_text().replace("{ token, ", "{ token, timeoutMs: 60_000, "))
         self.type(PATIENT)
 
-    def start_site(self, commands: str) -> None:
-        self.type(commands)
+    def start_site(self) -> None:
+        """Step 2, after its first block has started a registry."""
+        self._follow(BLOCK.findall(step_of(2))[1:])
         for region in ("eu", "us"):
             self.wait_for(f"{region} serves")
 
     def use_site(self) -> None:
         """Steps 3 to 8, and a look at what they have left in the registry."""
         self.follow(3, 4, 5, 6)
-        assert self.type("echo $acme").strip() in self.type("namestore-cli lookup user:acme")
-        marta = self.type("echo $marta").strip()
-        names = f"user:marta article:{marta}/hello-world"
+        acme = self.type("echo us.users.$acme").strip()
+        assert acme in self.type("namestore-cli lookup user:acme")
+        names = "user:marta email:marta@example.org article:eu.users.2/hello-world"
         histories = f"for name in {names}; do namestore-cli history $name\ndone || true"
-        assert self.type(histories).count("owner=") == 2
-        self.follow(7, 7, 8)  # the page says that repeating an erasure is safe
+        assert self.type(histories).count("owner=") == 3
+        self.follow(7)
         assert "owner=" not in self.type(histories)
-        assert self.type(f"PGDATABASE=eu node erase.js {marta.upper()}").strip() == "erased"
-        mistyped = f"PGDATABASE=eu node erase.js {marta.replace('-', '')} 2>&1 || echo failed"
-        assert re.search(r"(?s)ErasureIncomplete.*failed\n$", self.type(mistyped))
+        assert self.type("node erase.js eu 2").strip() == "erased"  # repeating it is safe
+        unknown = "node erase.js eu 999 2>&1 || echo failed"
+        assert re.search(r"(?s)ErasureIncomplete.*failed\n$", self.type(unknown))
+        self.follow(8)
 
 
 @pytest.fixture
@@ -180,37 +222,38 @@ def terminal(tmp_path: Path, postgres: Postgres, stack: ExitStack) -> Terminal:
     return terminal
 
 
-def step_2() -> tuple[str, str, str]:
-    """Returns the command that starts the registry, the line with its URL, and the rest."""
-    ((_, text),) = BLOCK.findall(step_of(2))
-    up, export, rest = text.split("\n", 2)
-    return up, export, rest
+def code_in(text: str) -> list[str]:
+    lines = [each.strip() for each in text.splitlines()]
+    return [each for each in lines if each and not each.startswith(("//", "/*"))]
 
 
-def test_the_glue_has_at_most_25_lines_and_the_page_quotes_it() -> None:
-    lines = [each.strip() for each in (EXAMPLE / "names.js").read_text().splitlines()]
-    code = [each for each in lines if each and not each.startswith(("//", "/*"))]
-    assert len(code) <= 25
+def test_the_glue_has_at_most_30_lines_and_the_page_quotes_the_example() -> None:
+    code = code_in((EXAMPLE / "names.js").read_text())
+    assert len(code) <= 30
     assert max(map(len, code)) <= 100
-    (quoted,) = (text for language, text in BLOCK.findall(PAGE) if language == "js")
-    assert set(quoted.splitlines()) <= set(code)
+    (quoted,) = blocks_of(PAGE, "js")
+    assert set(code_in(quoted)) <= set(code)
+    assert blocks_of(PAGE, "sql") == [(EXAMPLE / "schema.sql").read_text()]
 
 
 @pytest.mark.full
 @pytest.mark.cluster
+@pytest.mark.timeout(900)  # it starts dozens of programs, which is slow on a busy machine
 def test_the_page_can_be_followed(terminal: Terminal, stack: ExitStack) -> None:
-    up, export, rest = step_2()
+    up, export = blocks_of(step_of(2), "sh")[0].splitlines()
     stack.callback(terminal.type, "namestore-local-cluster down || true")
     terminal.type(f"{up} --base-port 0")
     url = LocalCluster(terminal.folder / ".namestore").http_url("n1")
-    terminal.start_site(export.replace("http://127.0.0.1:7301", url) + "\n" + rest)
+    terminal.type(export.replace("http://127.0.0.1:7301", url))
+    terminal.start_site()
     terminal.use_site()
-    follow_in_another_language(url)
+    erase_over_http(terminal, url)
     terminal.follow(9)
 
 
 @pytest.mark.full
 @pytest.mark.cluster
+@pytest.mark.timeout(900)  # it starts dozens of programs, which is slow on a busy machine
 def test_the_tokens_of_production_can_do_what_the_page_says(
     terminal: Terminal, stack: ExitStack, tmp_path: Path
 ) -> None:
@@ -218,30 +261,42 @@ def test_the_tokens_of_production_can_do_what_the_page_says(
     machines.create(3)
     machines.start_all()
     (wrappers := tmp_path / "wrappers").mkdir()
-    for program in ("namestore-cli", "node"):
+    for program in ("namestore-cli", "node", "php"):
         (wrappers / program).write_text(WITH_TOKEN)
         (wrappers / program).chmod(0o755)
     terminal.type(f"export PROD='{machines.prod}' PATH='{wrappers}':$PATH")
-    terminal.start_site(step_2()[2])
+    terminal.start_site()
     terminal.use_site()
+    terminal.type('cp "$PROD/application/authority.pem" .')
+    use_the_glue_for_php(terminal)
 
 
-def follow_in_another_language(url: str) -> None:
-    """Sends the requests of the page's table."""
-    table = section_of("site.md", "In another language")
-    slug, resolve, erase = re.findall(r"`(?:GET|POST) (\S+)`", table)
-    reservation, erasure = re.findall(r"`(\{.*?\})`", table)
+def erase_over_http(terminal: Terminal, url: str) -> None:
+    ((path, body),) = re.findall(r"`POST (\S+)` with `(.*?)`", PAGE)
+    body = body.replace("eu.users.17", "eu.users.1")
     headers = {"Content-Type": "application/json"}
     with httpx.Client(base_url=url, headers=headers, timeout=60) as http:
-        path = slug.replace("PREFIX", quote("article:%/", safe="")).replace("TITLE", "Hello")
-        assert http.post(path, content=reservation).json()["displayName"] == "article:%/hello"
-        refused = http.post(path.replace("title=", "slug="), content=reservation)
-        assert refused.json()["message"] == "This name is already taken."
+        assert http.post(path, content=body).status_code == 409
+        terminal.type("psql eu -c 'DELETE FROM users WHERE id = 1'")
+        assert http.post(path, content=body).status_code == 200
 
-        assert http.get(resolve.replace("NAME", "user%3AACME")).json()["database"] == "us"
-        renamed = http.get(resolve.replace("NAME", "user%3Aacme-inc"))
-        assert renamed.status_code == 404
-        assert renamed.json()["redirect"]["displayName"] == "user:acme"
 
-        assert http.post(erase, content=erasure).status_code == 200
-        assert http.post(erase, content=erasure.replace("ID", "mistyped")).status_code == 409
+def use_the_glue_for_php(terminal: Terminal) -> None:
+    if not shutil.which("php"):
+        pytest.skip("the rest needs PHP; install the packages php-cli and php-pgsql")
+    explain, with_slug, example, locate = blocks_of(PAGE, "php")
+    script = "<?php\n" + explain + with_slug + locate + PHP_SITE.replace("EXAMPLE", example)
+    (terminal.folder / "site.php").write_text(script)
+    seen = json.loads(terminal.type("php site.php"))
+    status, message, field = seen.pop("invalid")
+    assert (status, field) == (409, "email")
+    assert "visitor" not in message
+    assert "taken" not in message
+    assert seen == {
+        "taken here": [409, "This name is already taken.", "username"],
+        "taken there": [409, "This name is already taken.", "username"],
+        "slugs": ["php", "php-2", "new-2"],
+        "renamed": terminal.type("echo us.users.$acme").strip(),
+        "anonymous": "us",
+        "unknown": [None, None],
+    }
