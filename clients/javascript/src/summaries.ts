@@ -17,6 +17,10 @@ export class Tally {
     this.#sums[group] = (this.#sums[group] ?? 0) + sign * hash(`${name}\n${owner}`);
   }
 
+  isEmpty(): boolean {
+    return this.#sums.every((sum) => sum === 0);
+  }
+
   differs(owner: string): boolean {
     return this.#sums[hash(owner) % this.#sums.length] !== 0;
   }
