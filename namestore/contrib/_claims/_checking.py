@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from namestore.client.sync_client import NameStore
+from namestore.contrib._claims._former_names import with_advice_to_forget
 from namestore.contrib._claims._healing import ColumnRows, Columns, NotedColumns
 from namestore.contrib._claims._sources import Source, is_gone
 from namestore.contrib._claims._sweep_state import StoredResults, is_by_sweep
@@ -37,7 +38,7 @@ def check_columns(names: NameStore, noted: NotedColumns, framework: Columns) -> 
     results = noted.run(partial(StoredResults, noted.reader, noted.record))
     errors: list[ConfigError] = []
     for columns in noted.by_namespace().values():
-        errors += _check_namespace(names, noted, columns, results, framework.command)
+        errors += _check_namespace(names, noted, columns, results, framework)
     if errors:
         raise errors[0]
 
@@ -47,7 +48,7 @@ def _check_namespace(
     noted: NotedColumns,
     columns: Sequence[Source],
     results: StoredResults,
-    command: str,
+    framework: Columns,
 ) -> Iterator[ConfigError]:
     """Checks the known columns of one namespace. Yields each reason why the sweep must fail."""
     record, namespace = noted.record, columns[0].namespace
@@ -56,6 +57,7 @@ def _check_namespace(
     noted.run(partial(results.store, passed, passing))
     due = [each for each in columns if each not in passed]
     denied = _denied_among(names, noted, due)
+    command = framework.command(())
 
     if readable := [each for each in due if each not in denied]:
         checked = check_rows(
@@ -68,12 +70,14 @@ def _check_namespace(
         )
         noted.run(partial(results.store, readable, checked.result))
         if checked.lacking_name:
-            yield old_rows_error(checked.lacking_name, command)
+            error = old_rows_error(checked.lacking_name, command)
+            yield with_advice_to_forget(error, noted, framework, readable, is_denied=False)
 
     if denied and _has_person_found_nothing(noted, namespace):
         noted.run(partial(results.store, denied, passing))
     elif denied:
-        yield _denied_error(min(denied), command)
+        error = _denied_error(min(denied), command)
+        yield with_advice_to_forget(error, noted, framework, denied, is_denied=True)
 
 
 def _denied_among(names: NameStore, noted: NotedColumns, columns: Sequence[Source]) -> set[Source]:
