@@ -27,23 +27,24 @@ from namestore.errors import (
     Unavailable,
 )
 from namestore.server.core import keys
-from namestore.server.core.commands import ERASED_ROWS_MAX, Erase, ExactErase, encode_command
-from namestore.server.core.queries import decided_before, lookup
+from namestore.server.core.commands import (
+    ERASED_ROWS_MAX,
+    AbandonPolicy,
+    Erase,
+    ExactErase,
+    encode_command,
+)
+from namestore.server.core.idempotency import id_of
+from namestore.server.core.queries import lookup
 from namestore.server.core.values import Outcome, Verdict
 from namestore.server.engines.interface import Engine
 from namestore.server.rpc.responses import erased_step
 from namestore.server.rpc.write_requests import erase_command, erased_scopes, kept, other_owners
 from namestore.server.service.erasure.marks import Subject, mark_of
 from namestore.server.service.erasure.person import ErasedPerson
+from namestore.server.service.erasure.refusals import refuse_during_rollout, refuse_name_of_row
 from namestore.server.service.erasure.scopes import ErasedScopes
-from namestore.server.service.erasure.search import (
-    Found,
-    SearchedFeed,
-    refuse_during_rollout,
-    refuse_name_of_row,
-    search,
-    search_past,
-)
+from namestore.server.service.erasure.search import Found, SearchedFeed, search, search_past
 from namestore.server.service.erasure.verdict import judge
 from namestore.server.service.export import Exports
 from namestore.server.service.pending import patience_s
@@ -58,6 +59,7 @@ _RESULTS_AT_ONCE = 2000
 # An erasure needs three searches: for names, for other rows, and one that finds nothing. It needs
 # more only if the owner gets new names meanwhile.
 _SEARCHES_MAX = 10
+_ANSWERS_AT_ONCE = 1000
 _STEP_S_MAX = 5.0
 _PURGED_POLL_S = _SETTLED_POLL_S = 0.1
 _BUSY_POLL_S = 0.25
@@ -67,7 +69,7 @@ class _Proposal(NamedTuple):
     """The steps that are proposed together.
 
     Attributes:
-        found: The owners whose own data these steps erase, and the given scopes that are not empty.
+        found: The owners and the given scopes that get a mark, unless this attempt has given one.
         shared_keys: The keys of those names that the row of another person keeps.
     """
 
@@ -168,7 +170,7 @@ class _Erasure:
         self._marked: set[Subject] = set()
         self._released = 0
         self._kept_by_others = 0
-        self._erased_holdings = 0
+        self._erased_holdings: set[bytes] = set()  # two steps can have the same key
         self._erased_namespaces: set[str] = set()
         self._has_erased = False
         self.has_begun = False
@@ -195,7 +197,7 @@ class _Erasure:
         answer.revision = revision
         answer.released = self._released
         answer.kept_by_others = self._kept_by_others
-        answer.erased_holdings = self._erased_holdings
+        answer.erased_holdings = len(self._erased_holdings)
         answer.erased_namespaces.extend(sorted(self._erased_namespaces))
         has_owner = len(answer.owners_not_found) < len(self._finder.person.last_steps)
         has_posts = self._has_erased or answer.past_kept or answer.still_held
@@ -227,11 +229,9 @@ class _Erasure:
                 is_clean = is_clean and not proposal.steps
         if not is_clean:
             return None
-        # The first owner comes last, so that its last step stands for the whole erasure.
-        last_steps = reversed(self._finder.person.last_steps.values())
         final = None
-        for some in batched(last_steps, ERASED_ROWS_MAX, strict=False):
-            final = await self._propose(_Proposal(some))
+        for proposal in self._finder.last_proposals():
+            final = await self._propose(proposal)
         return final
 
     async def _propose(self, proposal: _Proposal) -> Outcome | None:
@@ -239,9 +239,7 @@ class _Erasure:
         steps = proposal.steps
         state_keys = [key for step in steps for key in step.state_keys]
         await self._check_names_again(steps)
-        person = self._finder.person
-        last_step = person.last_steps[person.first_owner]
-        marks = [mark_of(each, last_step) for each in sorted(proposal.found - self._marked)]
+        marks = [self._finder.mark(subject) for subject in sorted(proposal.found - self._marked)]
         encoded = [*map(encode_command, marks), *map(encode_command, steps)]
         had_begun, self.has_begun = self.has_begun, True
         try:
@@ -275,7 +273,7 @@ class _Erasure:
         ]
         if names and not self._finder.person.row_is_gone:
             await self._proposer.catch_up(self._seconds())
-            check = partial(_refuse_names_of_rows, names)
+            check = partial(_refuse_names_of_rows, self._finder.person, names)
             await self._proposer.read_in_thread(check, self._deadline)
 
     def _count(self, step: Erase, decision: Sequence[Outcome], proposal: _Proposal) -> None:
@@ -285,7 +283,7 @@ class _Erasure:
             if key in proposal.shared_keys and outcome.verdict is Verdict.RELEASED:
                 self._kept_by_others += 1
             if key[:1] == keys.HOLDING_PREFIX:
-                self._erased_holdings += 1
+                self._erased_holdings.add(key)
             if key[:1] in (keys.NAME_PREFIX, keys.HOLDING_PREFIX):
                 self._erased_namespaces.add(key[1:].partition(b":")[0].decode())
 
@@ -293,11 +291,19 @@ class _Erasure:
         return min(self._deadline - self._clock(), _STEP_S_MAX)
 
 
-def _refuse_names_of_rows(names_and_owners: Sequence[tuple[str, str]], view: StateView) -> None:
+def _refuse_names_of_rows(
+    person: ErasedPerson, names_and_owners: Sequence[tuple[str, str]], view: StateView
+) -> None:
     records = lookup(view, [name for name, _ in names_and_owners])
     for record, (_, owner) in zip(records, names_and_owners, strict=True):
         if record is not None:
-            refuse_name_of_row(record, owner)
+            refuse_name_of_row(person, record, owner)
+
+
+def _subjects(owners: Iterable[str], scopes: Iterable[str]) -> frozenset[Subject]:
+    subjects: list[Subject] = [("owner", owner) for owner in owners]
+    subjects += [("scope", scope) for scope in scopes]
+    return frozenset(subjects)
 
 
 class _Finder:
@@ -311,11 +317,13 @@ class _Finder:
     def __init__(self, proposer: Proposer, person: ErasedPerson) -> None:
         self._proposer = proposer
         self._feed = SearchedFeed()
+        self._applied_index = 0
         self.person = person
         self.report = pb.EraseResponse()
 
     def proposals(self, view: StateView) -> Iterator[_Proposal]:
         """Yields each proposal. It has no steps if a part of the search has found none."""
+        self._applied_index = view.meta.applied_index
         scopes = ErasedScopes(view, self.person, self._proposer.format)
         used_scopes = [each for each in self.person.given_scopes if not scopes.is_empty(each)]
         for part in batched(self._search(view, scopes), _RESULTS_AT_ONCE, strict=False):
@@ -325,16 +333,37 @@ class _Finder:
             for some in batched(found, ERASED_ROWS_MAX, strict=False):  # each has one key
                 yield self._proposal(some, used_scopes, scopes.format)
 
+    def last_proposals(self) -> Iterator[_Proposal]:
+        """Yields the last steps, after a view that has led to no other step.
+
+        The owners and the scopes that were found get a mark, even if only an older mark shows them.
+        """
+        found_owners = self.person.last_steps.keys() - self.report.owners_not_found
+        found_scopes = self.person.given_scopes.difference(self.report.scopes_not_found)
+        # The first owner comes last, so that its last step stands for the whole erasure.
+        last_steps = reversed(self.person.last_steps.values())
+        for some in batched(last_steps, ERASED_ROWS_MAX, strict=False):
+            owners = [step.owner for step in some if step.owner in found_owners]
+            yield _Proposal(some, _subjects(owners, found_scopes))
+
+    def mark(self, subject: Subject) -> AbandonPolicy:
+        """Returns the command that marks an owner or a scope as found in the latest view."""
+        last_step = self.person.last_steps[self.person.first_owner]
+        return mark_of(subject, last_step, self._applied_index)
+
     def _proposal(
         self, found: Iterable[Found], used_scopes: Iterable[str], format_: int
     ) -> _Proposal:
         """Joins the keys of each owner in one step."""
         keys_of: dict[str, list[bytes]] = defaultdict(list)
-        for_posts = []
+        for_other_owners = []
+        found_owners = set()
         shared_keys = set()
-        for owner, work, is_shared in found:
+        for owner, work, is_shared, is_for_post in found:
+            if not is_for_post:
+                found_owners.add(owner)
             if not isinstance(work, bytes):
-                for_posts.append(work)
+                for_other_owners.append(work)
                 continue
             keys_of[owner].append(work)
             if is_shared:
@@ -345,16 +374,17 @@ class _Finder:
             if format_ >= 2:
                 step = ExactErase(**asdict(step), row_is_gone=self.person.row_is_gone)
             steps.append(step)
-        subjects: list[Subject] = [("owner", owner) for owner in keys_of]
-        subjects += [("scope", scope) for scope in used_scopes]
-        return _Proposal([*steps, *for_posts], frozenset(subjects), frozenset(shared_keys))
+        # The owners' own steps come last, because only their data leads to unconfirmed holdings.
+        subjects = _subjects(found_owners, used_scopes)
+        return _Proposal([*for_other_owners, *steps], subjects, frozenset(shared_keys))
 
     def _search(self, view: StateView, scopes: ErasedScopes) -> Iterator[Found | None]:
         person = self.person
         is_retry = False
-        for last_step in person.last_steps.values():
-            is_retry = is_retry or any(decided_before(view, last_step))
-            yield None
+        for some in batched(person.last_steps.values(), _ANSWERS_AT_ONCE, strict=False):
+            answer_keys = [keys.outcome_key(id_of(last_step)) for last_step in some]
+            is_retry = is_retry or any(view.get_many(answer_keys))
+            yield from (None for _ in some)
         # The last steps follow a view in which nothing was left of any owner.
         if is_retry:
             # A retry erases nothing more, even if an owner has a new row. But it must report what

@@ -4,12 +4,18 @@ Staff erase Alice, and then repeat the command, or their client retries it. The 
 of Alice by then, just as if the owner were mistyped. Steps leave no trace, so an erasure proposes a
 *mark* together with its first step for an owner. A later erasure that sees the mark has found her.
 
+A repetition that has found her by that mark alone proposes a new mark with its last steps. So a job
+can repeat an incomplete erasure for weeks.
+
 A mark is a command without an effect: it abandons a version that no policy reaches. The registry
-remembers its answer under its request id, like that of any request, so marks need no stored format.
+remembers its answer under its request id, like that of any request, so marks need no new command.
 A last step under another id would do too, but would make the nodes purge their files too early.
 
 The request id has three hashes: of the owner or the scope, of the erasure's namespace, and of the
-erasure's own id. Because of the third, each erasure that finds something begins a new day.
+attempt. Because of the third, each attempt that finds something begins a new day, even a retry.
+
+Nodes of different releases read each other's marks, so the prefix and the first two hashes are a
+stored format. No node reads the third hash.
 """
 
 from collections.abc import Iterator
@@ -28,9 +34,16 @@ _HASH_BYTES = 12
 _UNREACHED_VERSION = 2**62
 
 
-def mark_of(subject: Subject, last_step: Erase) -> AbandonPolicy:
-    """Returns the command that marks an owner or a scope as found by the erasure of `last_step`."""
-    hashes = map(_hash, (subject, last_step.namespace, last_step.request_id))
+def mark_of(subject: Subject, last_step: Erase, applied_index: int) -> AbandonPolicy:
+    """Returns the command that marks an owner or a scope as found.
+
+    Args:
+        subject: The owner or the scope.
+        last_step: The last step of the erasure's first owner.
+        applied_index: That of the view in which the subject was found.
+    """
+    attempt = last_step.request_id, applied_index
+    hashes = map(_hash, (subject, last_step.namespace, attempt))
     request_id = _PREFIX + b"".join(hashes)
     return AbandonPolicy(request_id, namespace="erasure", version=_UNREACHED_VERSION)
 

@@ -16,14 +16,13 @@ from namestore.api.names import scope_text
 from namestore.server.core import keys
 from namestore.server.core.commands import Erase
 from namestore.server.core.values import encode
+from namestore.server.service.erasure.rows import Texts
 
 _NUMBER = re.compile(r"[-+]?\d+")
 # The owner of a document has the type of its key, as in oid:65f0. Its scope does not.
 _TYPE_OF_KEY = re.compile("^(oid|uuid):")
 # `protect` and documents put this before a row's id, as in eu.users.17 and int:17.
 _OWNER_OF_ROW = re.compile(r"(?:[\w.-]+\.[\w-]+\.|int:|bytes:)([^.@]+)")
-# Searching a row for more texts than this takes longer than decoding it.
-_TEXTS_MAX = 64
 
 
 def local_id(owner: str) -> str:
@@ -63,6 +62,7 @@ class ErasedPerson:
 
     Attributes:
         last_steps: The last step of each owner, beginning with the first owner.
+        named_owners: The erased owners, and those that are kept.
         own_scopes: The scopes that equal an owner, such as "a1/", each with that owner.
         possible_scopes: Scopes such as "17/", which may be that of the user 17 or of a project.
         texts: Each row that matters to the erasure contains one of these, in its key or its value.
@@ -90,20 +90,24 @@ class ErasedPerson:
         self.kept_scopes = {unicodedata.normalize("NFC", each) for each in self.kept_owners}
         self.may_read = may_read
         self.last_steps = _last_steps(command, owners, scopes)
+        self.named_owners = self.kept_owners.union(owners)
         self.own_scopes = {scope: owner for owner in owners for scope in _own_scopes(owner)}
         row_ids = filter(None, map(local_id, owners))
         self.possible_scopes = {f"{scope_text(row_id)}/" for row_id in row_ids}
-        self.texts = [
+        texts = [
             *map(encode, owners),
             *(f":{scope}".encode() for scope in (*self.own_scopes, *self.possible_scopes)),
             *(scope.encode() for scope in scopes),
         ]
-        if len(self.texts) > _TEXTS_MAX:
-            self.texts = [b""]  # every row contains it
+        self.texts = Texts(texts)
+
+    def covers(self, namespace: str) -> bool:
+        """Whether the erasure covers a namespace."""
+        return self.namespace in ("", namespace)
 
     def owns(self, name: str, owner: str | None) -> bool:
         """Whether this is one of the owners, and the name is in the erasure's namespace."""
-        return owner in self.last_steps and self.namespace in ("", keys.namespace_of(name))
+        return owner in self.last_steps and self.covers(keys.namespace_of(name))
 
 
 def _last_steps(command: Erase, owners: Sequence[str], scopes: Sequence[str]) -> dict[str, Erase]:

@@ -4,7 +4,7 @@ Alice is the owner "a1". Her post has the name post:a1/my-divorce, whose *scope*
 owner of that name is the post, "p7", so erasing a1 alone would leave the title in the history.
 
 The state machine knows no scopes. So for each key with such names, the node adds a step that lists
-them. A log of format 1 lacks that step; see `_steps_of_format_1`.
+them. A log of format 1 lacks that step; see `steps`.
 
 The steps also end the hold-backs of these names, because a hold-back contains the title. It would
 only keep strangers out, and a stranger writes no posts in Alice's scope.
@@ -18,21 +18,23 @@ erased posts. A post that still exists keeps its past; see `posts`.
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator
-from hashlib import blake2b
-from itertools import batched
-
-from msgspec.structs import asdict, replace
 
 from namestore.server.core import keys
-from namestore.server.core.commands import ERASED_ROWS_MAX, Erase, ExactErase
-from namestore.server.core.erasure import names_and_owners, renames_in
-from namestore.server.core.queries import View, namespace_state, records, redirected
-from namestore.server.core.values import decode_chunk, decode_held_back, decode_policy
+from namestore.server.core.commands import Erase
+from namestore.server.core.erasure import renames_in
+from namestore.server.core.queries import View, namespace_state, redirected
+from namestore.server.core.values import (
+    decode_chunk,
+    decode_held_back,
+    decode_policy,
+    decode_record,
+)
+from namestore.server.service.erasure.histories import OwnedName
 from namestore.server.service.erasure.person import ErasedPerson
 from namestore.server.service.erasure.posts import Post, ScopedPosts
+from namestore.server.service.erasure.rows import with_prefixes
+from namestore.server.service.erasure.steps import steps_for_names
 
-# A name, with the owner that had it.
-_Past = tuple[str, str]
 # The kinds of keys whose first byte is followed by a name.
 _KINDS_BY_NAME = (keys.NAME_PREFIX, keys.HOLDING_PREFIX, keys.HELD_BACK_PREFIX)
 
@@ -53,15 +55,14 @@ class ErasedScopes:
         self._has_scopes: dict[str, bool] = {}
         self._posts = ScopedPosts(view)
         # The names of deleted posts in a history or the feed, or in a possible scope's hold-backs.
-        self._shown: set[_Past] = set()
+        self._shown: set[OwnedName] = set()
 
     def author_of(self, name: str) -> str | None:
         """Returns the erased owner in whose scope a name is, or None if it is in no such scope."""
         namespace, scope = _namespace_and_scope(name)
         if f"{namespace}:{scope}" in self._person.given_scopes:
             return self._person.first_owner
-        author = self._person.own_scopes.get(scope)
-        return author if author is not None and self._is_scoped(namespace) else None
+        return self._person.own_scopes.get(scope) if self._person.covers(namespace) else None
 
     def may_cover(self, name: str) -> bool:
         """Whether a name is in one of the scopes, or in a possible one that is not kept."""
@@ -73,7 +74,7 @@ class ErasedScopes:
 
     def past_in(
         self, key: bytes, value: bytes, found: Collection[tuple[str, str | None]]
-    ) -> set[_Past]:
+    ) -> set[OwnedName]:
         """Returns the names of other owners in a key that are, or may be, in the scopes.
 
         `found` has the key's own names. This adds those to which its renames lead.
@@ -84,7 +85,9 @@ class ErasedScopes:
             if owner is not None and not self._person.owns(name, owner) and self.may_cover(name)
         }
 
-    def steps_for(self, key: bytes, value: bytes, past: set[_Past]) -> Iterator[tuple[str, Erase]]:
+    def steps_for(
+        self, key: bytes, value: bytes, past: set[OwnedName]
+    ) -> Iterator[tuple[str, Erase]]:
         """Yields the steps that remove the deleted posts of `past` from a key, with their author.
 
         It also notes these posts for `shown_posts`, even if no step removes them.
@@ -92,19 +95,16 @@ class ErasedScopes:
         deleted = {(name, owner) for name, owner in past if self._posts.is_deleted(name, owner)}
         if key[:1] in (keys.HOLDING_PREFIX, keys.EVENTS_PREFIX):
             self._shown.update(deleted)
-        by_author: dict[str, set[_Past]] = defaultdict(set)
+        by_author: dict[str, set[OwnedName]] = defaultdict(set)
         for name, owner in sorted(deleted):
             if (author := self.author_of(name)) is not None:
                 by_author[author].add((name, owner))
             elif key[:1] == keys.HELD_BACK_PREFIX:  # naming the possible scope would end it
                 self._shown.add((name, owner))
         for author, posts in by_author.items():
-            step = replace(self._person.last_steps[author], state_keys=(key,))
-            if self.format < 2:
-                yield from ((author, each) for each in _steps_of_format_1(step, value, posts))
-                continue
-            for some in batched(sorted(posts), ERASED_ROWS_MAX, strict=False):
-                yield author, ExactErase(**asdict(step), posts=some, ends_hold_backs=True)
+            last_step, row = self._person.last_steps[author], (key, value)
+            for step in steps_for_names(last_step, row, posts, self.format, ends_hold_backs=True):
+                yield author, step
 
     def shown_posts(self) -> Iterator[Post | None]:
         """Yields each deleted post that `steps_for` has noted.
@@ -123,18 +123,21 @@ class ErasedScopes:
     def held_names(self) -> Iterator[tuple[str, str] | None]:
         """Yields each held name in a scope that is not kept, after its scope.
 
-        It also yields None for each namespace and scope that it reads.
+        It also yields None now and then.
         """
         prefixes = set(self._person.given_scopes)
         for key, _ in self._view.scan(keys.NAME_COUNT_PREFIX, keys.NAME_COUNT_PREFIX):
             namespace = key[1:].decode()
-            if self._person.own_scopes and self._is_scoped(namespace):
+            if self._person.covers(namespace):
                 prefixes.update(f"{namespace}:{scope}" for scope in self._person.own_scopes)
             yield None
-        for prefix in sorted(prefixes - self._person.kept_scopes):
-            for record in records(self._view, prefix):
-                yield prefix, record.name
-            yield None
+        starts = map(keys.name_key, prefixes - self._person.kept_scopes)
+        for row in with_prefixes(self._view, starts):
+            record = decode_record(row[1]) if row else None
+            if record is None or record.has_expired(self._view.meta.time_ms):
+                yield None
+            else:
+                yield ":".join(_namespace_and_scope(record.name)), record.name
 
     def is_empty(self, scope: str) -> bool:
         """Whether a scope such as post:17/ has no name, no history and no hold-back."""
@@ -144,21 +147,21 @@ class ErasedScopes:
     def unsearched(self) -> Iterator[str | None]:
         """Yields the possible scopes that have names, a history or hold-backs, such as post:17/.
 
-        They may repeat. It yields None for each other scope or namespace that it reads, and for
-        each scope that is kept.
+        They may repeat. It leaves out those that are kept, and yields None now and then.
         """
         if not self._person.possible_scopes:
             return
         for kind in _KINDS_BY_NAME:
             for namespace in _namespaces(self._view, kind):
                 yield None
-                if not self._is_scoped(namespace):
-                    continue
-                for scope in self._person.possible_scopes:
-                    prefix = f"{namespace}:{scope}"
-                    start = kind + prefix.encode()
-                    is_left_out = self.may_cover(prefix) and self.author_of(prefix) is None
-                    yield prefix if is_left_out and any(self._view.scan(start, start)) else None
+                prefixes = (f"{namespace}:{scope}" for scope in self._person.possible_scopes)
+                left_out = [
+                    kind + prefix.encode()
+                    for prefix in prefixes
+                    if self.may_cover(prefix) and self.author_of(prefix) is None
+                ]
+                for row in with_prefixes(self._view, left_out):
+                    yield row[0][1 : row[0].index(b"/") + 1].decode() if row else None
 
     def _other_ends(self, key: bytes, value: bytes) -> Iterator[tuple[str, str | None]]:
         """Yields the name at the other end of each rename in a key, with its owner.
@@ -175,12 +178,12 @@ class ErasedScopes:
                 yield name, owner
 
     def _is_scoped(self, namespace: str) -> bool:
-        """Whether the erasure covers a namespace, and its names can have a scope.
+        """Whether the erasure covers a namespace, and a number in it can be a scope.
 
-        Under a policy without `scoped`, the text before a slash is no scope. Without any policy,
-        fields can still have one.
+        Under a policy without `scoped`, 2024/report is only a path. Without any policy, fields can
+        still have a scope. The person's own owner before a slash counts under every policy.
         """
-        if self._person.namespace not in ("", namespace):
+        if not self._person.covers(namespace):
             return False
         if namespace not in self._has_scopes:
             policies = namespace_state(self._view, namespace)
@@ -188,28 +191,6 @@ class ErasedScopes:
                 not policies.version or decode_policy(policies.policy).scoped
             )
         return self._has_scopes[namespace]
-
-
-def _steps_of_format_1(step: Erase, value: bytes, deleted: set[_Past]) -> Iterator[Erase]:
-    """Yields steps that erase the owners of posts from the key of `step`, each in one namespace.
-
-    No such step can name the empty owner. And it would also erase the owner's other names in a
-    chunk of events: a follower of the feed would then drop a living post. These posts stay.
-    """
-    posts_of: dict[tuple[str, str], set[_Past]] = defaultdict(set)
-    for name, owner in names_and_owners(step.state_keys[0], value):
-        if owner:
-            posts_of[keys.namespace_of(name), owner].add((name, owner))
-    for (namespace, owner), posts in posts_of.items():
-        if posts <= deleted:
-            yield replace(
-                step,
-                # Under the erasure's own id, this would count as another request with the same id.
-                request_id=blake2b(step.request_id, digest_size=16, person=b"scope").digest(),
-                owner=owner,
-                namespace=namespace,
-                by="" if step.by == step.owner else step.by,  # new events must not name Alice
-            )
 
 
 def _namespace_and_scope(name: str) -> tuple[str, str]:
