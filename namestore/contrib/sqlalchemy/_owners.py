@@ -12,6 +12,7 @@ from sqlalchemy import orm
 from namestore.contrib._claims._catalogue import TableName
 from namestore.contrib._claims._owners import KEYS_AT_ONCE, Use, as_owners
 from namestore.contrib._claims._triggers import protected_owners
+from namestore.contrib.sqlalchemy._cascades import Cascades, Reference, handled_by_flush
 from namestore.contrib.sqlalchemy._columns import fields_in
 from namestore.contrib.sqlalchemy._connection import Connection, fetch
 from namestore.contrib.sqlalchemy._errors import InvalidRequest
@@ -28,12 +29,17 @@ class _OwnerColumn(NamedTuple):
 
 
 class _Rows(NamedTuple):
-    """The rows of a table in which some columns have one of some values."""
+    """The rows of a table in which some columns have one of some values.
+
+    Attributes:
+        handled: For instances, what `handled_by_flush` returns. Empty if the database deletes them.
+    """
 
     connection: sa.Connection
     table: sa.Table
     columns: Sequence[Any]
     values: Iterable[tuple[Any, ...]]
+    handled: Sequence[Reference] = ()
 
     def read(self, *selected: Any) -> Iterator[tuple[Any, ...]]:
         query = sa.select(*selected).select_from(self.table)
@@ -51,9 +57,10 @@ def owners_of(session: orm.Session, row: object, *more: object) -> list[str]:
     It also includes a deleted row's key that is the scope of names, if it is a UUID or has a
     prefix. It leaves out an owner that is a foreign key to a row that stays.
 
-    It follows relationships with the cascade `delete`, and foreign keys with `ondelete="CASCADE"`.
-    It cannot see rows that are deleted by your own code, by an event's listener, or by a trigger or
-    a cascade that the models do not declare. Pass those as `more`.
+    It follows relationships with the cascade `delete`, and foreign keys with `ON DELETE CASCADE`.
+    If a `ForeignKey` or a relationship with `passive_deletes` does not declare that, it asks the
+    database. It cannot see rows that are deleted by your own code, by an event's listener, by a
+    trigger, or through a foreign key that the models do not know. Pass those as `more`.
 
     Args:
         session: The session of the rows.
@@ -77,9 +84,12 @@ def owners_of(session: orm.Session, row: object, *more: object) -> list[str]:
     cascades = (each.mapper.cascade_iterator("delete", each) for each in states)
     instances = [row, *more, *(found[0] for cascade in cascades for found in cascade)]
 
+    mappers = {mapper for each in states for mapper in each.mapper.registry.mappers}
+    deleted = _with_database_cascades(_rows_of(instances), mappers)
+
     columns_in = cache(_owner_columns)
     owners: list[str] = []
-    for group in (_rows_of([row]), _with_database_cascades(_rows_of(instances))):
+    for group in (_rows_of([row]), deleted):
         pairs = [
             (column, rows)
             for rows in group
@@ -104,7 +114,7 @@ def _rows_of(instances: Iterable[object]) -> list[_Rows]:
             key = list(table.primary_key or mapper.primary_key)
             attributes = [mapper.get_property_by_column(each).key for each in key]
             values = [tuple(getattr(each, name) for name in attributes) for each in group]
-            found.append(_Rows(connection, table, key, values))
+            found.append(_Rows(connection, table, key, values, handled_by_flush(mapper)))
     return found
 
 
@@ -115,25 +125,19 @@ def _connection_of(state: Any) -> Any:
     return state.session.connection(bind_arguments={"mapper": state.mapper})
 
 
-def _with_database_cascades(given: Iterable[_Rows]) -> list[_Rows]:
+def _with_database_cascades(given: Iterable[_Rows], mappers: set[orm.Mapper[Any]]) -> list[_Rows]:
     """Adds the rows that `ON DELETE CASCADE` deletes. `passive_deletes` does not load them."""
     found = list(given)
+    cascades_in = cache(lambda connection: Cascades(connection, mappers))
     followed: defaultdict[object, set[tuple[Any, ...]]] = defaultdict(set)  # rows can form a cycle
     for rows in found:  # the list grows as the search goes down
-        for key in _cascading_keys(rows.table):
-            known = followed[rows.connection, key]
-            if new := set(rows.read(*(each.column for each in key.elements))) - known:
+        for reference in cascades_in(rows.connection).to(rows.table, rows.handled):
+            known = followed[rows.connection, reference]
+            if new := set(rows.read(*reference.parents)) - known:
                 known |= new
-                columns = [each.parent for each in key.elements]
-                found.append(_Rows(rows.connection, key.table, columns, new))
+                table = reference.children[0].table
+                found.append(_Rows(rows.connection, table, reference.children, new))
     return found
-
-
-def _cascading_keys(parent: sa.Table) -> Iterator[sa.ForeignKeyConstraint]:
-    for table in parent.metadata.tables.values():
-        for key in table.foreign_key_constraints:
-            if (key.ondelete or "").upper() == "CASCADE" and key.referred_table is parent:
-                yield key
 
 
 def _owner_columns(connection: sa.Connection, metadata: sa.MetaData) -> list[_OwnerColumn]:

@@ -8,7 +8,7 @@ from uuid import UUID, uuid4
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, foreign, mapped_column, relationship
 
 from namestore.contrib.sqlalchemy import attach, owners_of, unique_name
 from namestore.errors import ConfigError, InvalidRequest
@@ -124,6 +124,77 @@ def test_cascades_of_the_database_are_followed_even_in_a_cycle(session: Session)
     first, *others = owners_of(session, marta)
     assert (first, sorted(others)) == (str(marta.id), texts(top.id, below.id, file.id))
     assert owners_of(session, below)[0] == str(below.id), "a scope is the person, too"
+
+
+@pytest.mark.own_database
+def test_the_database_decides_about_a_key_without_ondelete(
+    database_url: str, names: MemoryStore
+) -> None:
+    class Models(DeclarativeBase):
+        pass
+
+    class Named:
+        id = mapped_column(sa.Integer, primary_key=True)
+        uid = mapped_column(sa.String(10), unique=True)
+
+    def child(table: str, *key: Any) -> Any:
+        slug = unique_name(table, sa.String(30), owner_field="uid", protected=True)
+        columns = {"parent_id": mapped_column(sa.Integer, *key), "slug": slug}
+        return type(table, (Named, Models), {"__tablename__": table, **columns})
+
+    stories = child("stories", sa.ForeignKey("authors.id"))
+    notes = child("notes", sa.ForeignKey("authors.id"))
+    drafts = child("drafts")
+    replies = child("replies", sa.ForeignKey("stories.id"))
+    reviews = child("reviews", sa.ForeignKey("authors.id"))
+    pages = child("pages", sa.ForeignKey("authors.id"))
+    stories.replies = relationship(replies)
+
+    class Author(Models):
+        __tablename__ = "authors"
+        id = mapped_column(sa.Integer, primary_key=True)
+
+    Author.stories = relationship(stories, cascade="all, delete", passive_deletes=True)
+    Author.notes = relationship(notes, passive_deletes="all")
+    join = Author.id == foreign(drafts.parent_id)
+    Author.drafts = relationship(drafts, primaryjoin=join, passive_deletes=True)
+    Author.reviews = relationship(reviews, passive_deletes=True)  # the database detaches them
+    Author.pages = relationship(pages)  # the flush detaches them
+
+    keys = {
+        "stories": "authors (id) ON DELETE CASCADE",
+        "notes": "authors (id) ON DELETE CASCADE",
+        "drafts": "authors (id) ON DELETE CASCADE",
+        "replies": "stories (id) ON DELETE CASCADE",
+        "reviews": "authors (id) ON DELETE SET NULL",
+        "pages": "authors (id) ON DELETE CASCADE",
+    }
+    engine = sa.create_engine(database_url, poolclass=sa.NullPool)
+    attach(engine, names, database="eu")
+    is_sqlite = engine.dialect.name == "sqlite"
+    if is_sqlite:
+        sa.event.listen(engine, "connect", lambda made, _: made.execute("PRAGMA foreign_keys = 1"))
+    with engine.begin() as connection:
+        run = connection.exec_driver_sql
+        run("CREATE TABLE authors (id int PRIMARY KEY)")
+        run("INSERT INTO authors VALUES (1), (2)")
+        for table, key in keys.items():
+            # SQLite has its key in the column's definition, where MySQL can ignore it.
+            reference = "REFERENCES" if is_sqlite else ", FOREIGN KEY (parent_id) REFERENCES"
+            columns = "id int PRIMARY KEY, uid varchar(10), slug varchar(30), parent_id int"
+            run(f"CREATE TABLE {table} ({columns} {reference} {key})")
+            rows = [(1, table, "a", 1), (2, "other", "b", 2)]
+            names_of_columns = map(sa.column, ("id", "uid", "slug", "parent_id"))
+            connection.execute(sa.table(table, *names_of_columns).insert().values(rows))
+
+    with Session(engine) as session:
+        author = session.get_one(Author, 1)
+        listed = owners_of(session, author)
+        session.delete(author)
+        session.flush()
+        first_row = sa.select(sa.func.min(sa.column("id")))
+        gone = [each for each in keys if session.scalar(first_row.select_from(sa.table(each))) > 1]
+    assert sorted(listed) == sorted(gone) == ["drafts", "notes", "replies", "stories"]
 
 
 def test_a_deleted_row_is_refused(session: Session) -> None:
