@@ -1,12 +1,12 @@
 """Finds the owners that an erasure needs, before a deletion takes their rows."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import batched
 from typing import Any, NamedTuple
 
 from django.db import connections, models, router
-from django.db.models.deletion import Collector
+from django.db.models.deletion import Collector, get_candidate_relations_to_delete
 from django.db.models.expressions import RawSQL
 
 from namestore.contrib._claims._owners import KEYS_AT_ONCE, Use, as_owners
@@ -14,6 +14,8 @@ from namestore.contrib._claims._triggers import protected_owners
 from namestore.contrib.django._connections import ClaimingConnection
 from namestore.contrib.django._errors import InvalidRequest
 from namestore.contrib.django.fields import all_rows, fetch, identity_path, name_fields, table_name
+
+_DB_CASCADE = getattr(models, "DB_CASCADE", None)  # since Django 6.1
 
 
 class _OwnerColumn(NamedTuple):
@@ -57,27 +59,52 @@ def owners_of(row: models.Model, *, using: str | None = None) -> list[str]:
     for column in columns:
         if isinstance(row, column.model):
             owners += _read(column, [getattr(row, column.model._meta.pk.attname)], using)
-    deleted = _deleted_keys(row, using)
+    deleted = _deleted_keys(row, {column.model for column in columns}, using)
     for column in columns:
         owners += _read(column, deleted[column.model], using)
     return list(dict.fromkeys(owners))
 
 
-def _deleted_keys(row: models.Model, using: str) -> defaultdict[Any, list[Any]]:
-    """Returns the primary keys of the rows that a deletion takes, for each concrete model.
+class _CollectorWithDatabaseCascades(Collector):
+    """Also collects the rows that `DB_CASCADE` deletes.
+
+    `force_collection` does that, but by itself it loads every deleted row, such as all of a user's
+    log. This keeps Django's shortcut for the tables at which a deletion ends.
+    """
+
+    def __init__(self, using: str, origin: models.Model) -> None:
+        options: dict[str, Any] = {"force_collection": True}
+        super().__init__(using, origin, **options)
+
+    def can_fast_delete(self, objs: Any, from_field: Any = None) -> bool:
+        """Returns True if no further row is deleted with a model's or a query's rows."""
+        if from_field and from_field.remote_field.on_delete is _DB_CASCADE:
+            from_field = None  # Django's test accepts only a key with CASCADE, or no key
+        if not Collector(self.using).can_fast_delete(objs, from_field):
+            return False
+        model = objs.model if isinstance(objs, models.QuerySet) else objs
+        relations: Iterable[Any] = get_candidate_relations_to_delete(model._meta)
+        return all(each.field.remote_field.on_delete is not _DB_CASCADE for each in relations)
+
+
+def _deleted_keys(
+    row: models.Model, wanted: Container[type[models.Model]], using: str
+) -> defaultdict[Any, list[Any]]:
+    """Returns the primary keys of the rows that a deletion takes, for each wanted concrete model.
 
     Django's collector is private. If one of these parts changes, this fails with an error.
     """
-    # Since Django 6.1, `force_collection` also follows the cascades that the database performs.
-    options: dict[str, Any] = {"force_collection": True} if hasattr(models, "DB_CASCADE") else {}
-    collector: Any = Collector(using, origin=row, **options)
+    kind = _CollectorWithDatabaseCascades if _DB_CASCADE else Collector
+    collector: Any = kind(using, origin=row)
     collector.collect([row])
     keys = defaultdict(list)
     for instances in collector.data.values():
         for instance in instances:
-            keys[instance._meta.concrete_model].append(instance.pk)
+            if instance._meta.concrete_model in wanted:
+                keys[instance._meta.concrete_model].append(instance.pk)
     for rows in collector.fast_deletes:  # queries whose rows Django would delete without loading
-        keys[rows.model._meta.concrete_model] += rows.values_list("pk", flat=True)
+        if rows.model._meta.concrete_model in wanted:
+            keys[rows.model._meta.concrete_model] += rows.values_list("pk", flat=True)
     return keys
 
 

@@ -7,6 +7,7 @@ from uuid import uuid4
 import pytest
 from django.apps.registry import Apps
 from django.db import connection, connections, models
+from django.test.utils import CaptureQueriesContext
 from django.utils.functional import SimpleLazyObject
 
 from namestore.contrib.django import owners_of
@@ -72,6 +73,33 @@ class Address(Base):
     name = UniqueNameField(namespace="email", owner_field="reader", max_length=20)
 
 
+class Visit(Base):
+    """It has no name, and a reader can have very many."""
+
+    reader = models.ForeignKey(Reader, models.CASCADE)
+
+
+DB_CASCADE = getattr(models, "DB_CASCADE", models.CASCADE)  # since Django 6.1
+
+
+class Shop(Base):
+    """The database deletes its sales, its shelves and their products."""
+
+
+class Sale(Base):
+    shop = models.ForeignKey(Shop, DB_CASCADE)
+
+
+class Shelf(Base):
+    shop = models.ForeignKey(Shop, DB_CASCADE)
+
+
+class Product(Base):
+    id = models.UUIDField(primary_key=True, default=uuid4)
+    shelf = models.ForeignKey(Shelf, DB_CASCADE)
+    slug = UniqueNameField(namespace="product", max_length=20, protected=True)
+
+
 @pytest.fixture
 def names(namestore: MemoryStore, database_url: str) -> Iterator[MemoryStore]:
     django_site.connect("default", database_url)
@@ -125,6 +153,19 @@ def test_a_row_that_stays_and_a_scope_that_is_no_uuid_are_left_out(names: Memory
     Alias.objects.create(club=club, section=section, name="acme-inc")
     assert owners_of(author) == [str(author.id)]
     assert owners_of(section) == []
+
+
+def test_tables_that_lead_to_no_name_are_not_read(names: MemoryStore) -> None:
+    reader, shop = Reader.objects.create(), Shop.objects.create()
+    Visit.objects.create(reader=reader)
+    Sale.objects.create(shop=shop)
+    product = Product.objects.create(shelf=Shelf.objects.create(shop=shop), slug="lamp")
+    with CaptureQueriesContext(connection) as queries:
+        assert owners_of(reader) == [str(reader.id)]
+        assert owners_of(shop) == [str(product.id)]
+    statements = "".join(each["sql"] for each in queries)
+    read = [each for each in (Visit, Sale, Shelf) if each._meta.db_table in statements]
+    assert read == [Shelf]
 
 
 def test_a_deleted_row_is_refused(names: MemoryStore) -> None:
