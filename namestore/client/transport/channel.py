@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 from namestore.api import tracing
 from namestore.api.limits import SMALL_CALL_NAMES_MAX
 from namestore.api.methods import LOOKUP, STATUS, Method
+from namestore.api.sizes import check_request_size
 from namestore.client.transport.batcher import Batcher, Timing
 from namestore.client.transport.endpoints import Endpoints
 from namestore.client.transport.freshness import (
@@ -146,6 +147,7 @@ class Channel:
                 because they are long, each draws its own node among the best.
 
         Raises:
+            InvalidRequest: The request is too large, and was not sent.
             NamestoreError: `OutcomeUnknown` if an attempt of a write may have been applied;
                 otherwise the server's last error, or `Unreachable`.
         """
@@ -173,6 +175,8 @@ class Channel:
         follows = not method.writes and follows_seen(request)
         searches = not self._has_started
         is_small = method.batched and method.names_in(request) <= SMALL_CALL_NAMES_MAX
+        if not is_small:
+            check_request_size(request)
         self._has_small_writes |= is_small and method.writes
         while True:
             if searches:

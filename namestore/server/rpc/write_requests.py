@@ -18,12 +18,11 @@ from namestore.api.limits import (
     BATCH_REQUESTS_MAX,
     CANDIDATES_MAX,
     CLAIMS_MAX,
-    OTHER_OWNERS_MAX,
     REQUEST_ID_BYTES_MAX,
-    SCOPES_MAX,
 )
 from namestore.api.policies import policy_of
 from namestore.api.request_ids import draw_request_id, draw_request_ids
+from namestore.api.sizes import check_erasure_size
 from namestore.errors import InvalidRequest
 from namestore.server.core.commands import (
     PERMANENT,
@@ -319,6 +318,7 @@ def erase_command(request: pb.EraseRequest) -> Erase:
     """Converts an Erase request to its last step. Raises the errors of `register_command`."""
     if not request.owner:
         raise InvalidRequest("owner is empty; give the owner to erase", field="owner")
+    check_erasure_size(request)
     # This only checks them: they are for the node's search, not for the state machine.
     erased_scopes(request)
     other_owners(request)
@@ -336,15 +336,9 @@ def other_owners(request: pb.EraseRequest) -> list[str]:
     """Returns the `other_owners` of an Erase request.
 
     Raises:
-        InvalidRequest: There are too many, or one is empty or invalid.
+        InvalidRequest: One is empty or invalid.
     """
     field = "other_owners"
-    if len(request.other_owners) > OTHER_OWNERS_MAX:
-        raise InvalidRequest(
-            f"an erasure can have at most {OTHER_OWNERS_MAX:,} further owners; erase the rest in "
-            "another call",
-            field=field,
-        )
     if not all(request.other_owners):
         raise InvalidRequest("one of the owners is empty; leave it out", field=field)
     return [checked_owner(owner, field) for owner in request.other_owners]
@@ -354,10 +348,8 @@ def kept(request: pb.EraseRequest) -> list[str]:
     """Returns the scopes and owners in the `keep` of an Erase request.
 
     Raises:
-        InvalidRequest: There are too many, or one is invalid, or is also to be erased.
+        InvalidRequest: One is invalid, or is also to be erased.
     """
-    if len(request.keep) > SCOPES_MAX:
-        raise InvalidRequest(f"keep must have at most {SCOPES_MAX} entries", field="keep")
     if not set(request.keep).isdisjoint((request.owner, *request.other_owners)):
         raise InvalidRequest(
             "an owner cannot be both erased and kept. To keep its held posts, give their scope, "
@@ -373,10 +365,8 @@ def erased_scopes(request: pb.EraseRequest) -> tuple[str, ...]:
     """Returns the `scopes` of an Erase request in NFC, each with its slash.
 
     Raises:
-        InvalidRequest: There are too many, or one is no scope in the request's namespace.
+        InvalidRequest: One is no scope in the request's namespace.
     """
-    if len(request.scopes) > SCOPES_MAX:
-        raise InvalidRequest(f"scopes must have at most {SCOPES_MAX} entries", field="scopes")
     scopes = []
     for written in request.scopes:
         namespace, _, local_part = written.partition(":")

@@ -34,12 +34,12 @@ from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
 from namestore import NameStore
+from namestore.api.limits import REQUEST_BYTES_MAX
 from namestore.api.methods import METHODS
 from namestore.api.names import normalized_name
 from namestore.errors import InvalidName
 from namestore.policy import Policy, Profile
 from namestore.server import logs
-from namestore.server.access.limits import REQUEST_BYTES_MAX
 from namestore.server.config import CallersConfig, ClusterConfig, TokenConfig, dev_config
 from namestore.server.http.operations import OPERATIONS, Operation
 from namestore.server.main import serve
