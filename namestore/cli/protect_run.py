@@ -149,7 +149,7 @@ class ProtectRun:
                 "a dry run cannot see the rows of databases that are not protected yet, so the "
                 "real run can find more conflicts. To preview those, export all databases into one "
                 "CSV file with the columns name and owner, in the forms above, and run: "
-                f"namestore-cli reconcile {installed.namespace}: all.csv"
+                f"namestore-cli reconcile {installed.namespace} all.csv"
             )
         elif report.conflicts:
             tell("new writes are checked; resolve these conflicts, and then repeat this command")

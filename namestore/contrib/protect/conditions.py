@@ -15,15 +15,14 @@ cast or operator that another role could change.
 """
 
 import functools
-import logging
 import re
 from typing import Any, NamedTuple
 
 import psycopg
 
+from namestore._platform.terminal import tell
 from namestore.errors import ConfigError
 
-_log = logging.getLogger(__name__)
 
 _INVALID_SQL = (psycopg.ProgrammingError, psycopg.DataError, psycopg.NotSupportedError)
 # As in `email <> ''`, whose result does not depend on case.
@@ -185,5 +184,5 @@ def _advice_on_citext(option: str) -> str:
 
 @functools.cache
 def _warn_once(message: str) -> None:
-    """Logs a warning. One run of `protect` checks each condition several times."""
-    _log.warning("warning: %s", message)
+    """Prints a warning. One run of `protect` checks each condition several times."""
+    tell(f"warning: {message}")

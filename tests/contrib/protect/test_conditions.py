@@ -64,7 +64,7 @@ def test_a_comparison_of_citext_is_refused_until_it_says_how_to_treat_case(
 
 
 def test_a_stored_comparison_of_citext_can_be_repeated_and_corrected(
-    names: NameStore, eu: Site, caplog: pytest.LogCaptureFixture
+    names: NameStore, eu: Site
 ) -> None:
     t = table_with_citext(eu)
     with pytest.MonkeyPatch.context() as patch:  # 0.5 accepted the condition
@@ -72,8 +72,8 @@ def test_a_stored_comparison_of_citext_can_be_repeated_and_corrected(
         eu.protect(f"{t}.name", "--where", "kind = 'user'")
     eu.run(f"INSERT INTO {t} (name, kind) VALUES ('a', 'user'), ('b', 'User')")
 
-    eu.protect(f"{t}.name", "--where", "kind = 'user'")
-    assert caplog.text.count("lower(kind::text)") == 1
+    said = eu.protect(f"{t}.name", "--where", "kind = 'user'")
+    assert said.count("lower(kind::text)") == 1
     assert held(names, t).keys() == {"a"}
     eu.protect(f"{t}.name", "--where", "lower(kind::text) = 'user'")
     assert held(names, t).keys() == {"a", "b"}
