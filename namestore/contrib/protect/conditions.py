@@ -23,7 +23,6 @@ import psycopg
 from namestore._platform.terminal import tell
 from namestore.errors import ConfigError
 
-
 _INVALID_SQL = (psycopg.ProgrammingError, psycopg.DataError, psycopg.NotSupportedError)
 # As in `email <> ''`, whose result does not depend on case.
 _COMPARED_WITH_EMPTY_TEXT = re.compile(r"((?:=|<>)\s*'')(?!'|\s*::)")
