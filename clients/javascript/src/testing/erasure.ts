@@ -1,144 +1,128 @@
-/** Erasures in the registry in memory. They follow `namestore/server/service/erasure/`. */
+/**
+ * Erasures in the registry in memory. They follow `namestore/server/service/erasure/`, and
+ * `test/erasures.test.mjs` compares the two.
+ */
 
 import type { Erasure, NameRecord } from "../api.js";
-import type { State } from "./state.js";
+import { FailedCall } from "./failure.js";
+import type { Owned, Period } from "./past.js";
+import { type EraseRequest, namespaceOf, Person, scopeOf } from "./person.js";
+import { isDeleted } from "./posts.js";
+import { checkRequest, refuseErasure } from "./refusals.js";
+import { listedRows, type State } from "./state.js";
+import { judge, knownNames, sorted } from "./verdict.js";
 
-/** The person whom an erasure concerns. */
-export interface Person {
-  owners: string[];
-  /** Empty: all namespaces. */
-  namespace: string;
-  scopes: string[];
-  keep: string[];
-  ifExists: boolean;
-}
-
-const NUMBER = /^[-+]?\d+$/;
-// The id of a row in its owner, as in eu.users.17 and int:17.
-const ROW_ID = /^(?:[\w.-]+\.[\w-]+\.|int:|bytes:)([^.@]+)$/;
-
-/** Returns each name that the person holds or shares, with that owner. */
-export function heldBy(state: State, person: Person): [NameRecord, string][] {
-  return state.records().flatMap((record) => {
-    const owners = new Set([record, ...record.sharedWith].map((row) => row.owner));
-    const own = [...owners].filter((owner) => owns(person, { name: record.name, owner }));
-    return own.map((owner): [NameRecord, string] => [record, owner]);
-  });
+/** What one erasure has done. */
+interface Work {
+  released: Owned[];
+  /** Those released names that the row of another person keeps. */
+  shared: Owned[];
+  /** The periods that have left the history. */
+  periods: Period[];
+  hasErased: boolean;
 }
 
 /** Releases the person's names, removes their past, and says whether that is complete. */
-export function erase(state: State, person: Person): Erasure {
-  const scopes = new Scopes(state, person);
-  const held = heldBy(state, person);
-  const ownPast = state.past.filter((each) => owns(person, each));
-  const usedScopes = [...state.records(), ...state.past].map((each) => scopeOf(each.name));
-  const found = [
-    ...held.map(([, owner]) => `owner ${owner}`),
-    ...ownPast.map(({ owner }) => `owner ${owner}`),
-    ...person.scopes.filter((each) => usedScopes.includes(each)).map((each) => `scope ${each}`),
-  ];
-  for (const subject of found) state.marks.push({ subject, namespace: person.namespace });
+export function erase(state: State, request: EraseRequest, idempotencyKey: string): Erasure {
+  checkRequest(request);
+  const person = new Person(request, state.policies);
+  const work: Work = { released: [], shared: [], periods: [], hasErased: false };
+  const [firstOwner = ""] = request.owners;
+  const identity = identityOf(person, idempotencyKey);
+  const earlier = state.past.erasures.get(identity);
+  // A retry erases nothing more, but it reports what stays.
+  if (earlier === undefined) {
+    eraseAll(state, person, work);
+    state.past.erasures.set(identity, firstOwner);
+  } else if (person.owners.size === 1 && earlier !== firstOwner) {
+    throw new FailedCall(422, "REQUEST_ID_REUSED", "another request has used this key");
+  }
 
-  const isLiving = ({ owner }: NameRecord) =>
-    state.records().some((each) => each.owner === owner && scopes.has(each.name));
-  const erased = state.past.filter(
-    (each) => owns(person, each) || (scopes.has(each.name) && !isLiving(each)),
-  );
-  for (const [{ name }, owner] of held) state.giveUp(state.record(name) as NameRecord, owner);
-  state.past = state.past.filter((each) => !erased.includes(each) && !owns(person, each));
-
-  const names = [...held.map(([record]) => record), ...erased].map((each) => each.name);
-  const answer = judge(state, person, scopes);
+  const answer = judge(state, person);
+  // What only an earlier erasure has found now counts as found by this one, in its namespace.
+  const notFound = new Set(answer.ownersNotFound);
+  const owners = request.owners.filter((each) => !notFound.has(each));
+  const scopes = [...person.givenScopes].filter((each) => !answer.scopesNotFound.includes(each));
+  state.past.mark(owners, scopes, request.namespace);
+  const hasPosts = work.hasErased || answer.pastKept !== "0" || answer.stillHeld !== "0";
+  const names = [...work.released, ...work.periods].map((each) => each.name);
   return {
     ...answer,
-    foundNothing: answer.ownersNotFound.length === person.owners.length && !names.length,
-    released: String(held.length),
-    keptByOthers: String(held.filter(([{ name }]) => state.record(name)).length),
-    erasedHoldings: String(erased.length),
+    foundNothing: !owners.length && !hasPosts,
+    released: String(work.released.length),
+    keptByOthers: String(work.shared.length),
+    erasedHoldings: String(work.periods.length),
     erasedNamespaces: sorted(names.map(namespaceOf)),
     revision: state.revision,
   };
 }
 
-/** Returns the verdict and its reasons, once all that may be erased is gone. */
-function judge(state: State, person: Person, scopes: Scopes) {
-  // An erasure of one namespace does not count for another one, which may be mistyped.
-  const counts = (namespace: string) =>
-    !namespace || !person.namespace || namespace === person.namespace;
-  const marked = state.marks.filter((each) => counts(each.namespace)).map((each) => each.subject);
-  const ownersNotFound = person.owners.filter((each) => !marked.includes(`owner ${each}`));
-
-  const [held, past] = [state.records(), state.past].map((all) =>
-    all.map((each) => each.name).filter((name) => !person.keep.includes(scopeOf(name))),
-  ) as [string[], string[]];
-  const stillHeld = held.filter((name) => scopes.has(name));
-  const pastKept = past.filter((name) => scopes.mayHave(name) && !held.includes(name));
-  const unsearched = [...held, ...past].filter((name) => scopes.mayHave(name));
-
-  const obstacles: Erasure["obstacles"] = [];
-  const isFound = marked.includes(`owner ${person.owners[0]}`);
-  if (!isFound && !person.ifExists) obstacles.push("OWNER_NOT_FOUND");
-  if (stillHeld.length) obstacles.push("STILL_HELD");
-  if (pastKept.length) obstacles.push("UNSEARCHED_SCOPE");
-  return {
-    complete: !obstacles.length,
-    obstacles,
-    ownersNotFound,
-    scopesNotFound: sorted(person.scopes.filter((each) => !marked.includes(`scope ${each}`))),
-    stillHeld: String(stillHeld.length),
-    stillHeldExamples: stillHeld.slice(0, 5),
-    heldScopes: sorted(stillHeld.map(scopeOf)),
-    pastKept: String(pastKept.length),
-    pastKeptExamples: sorted(pastKept).slice(0, 5),
-    unsearchedScopes: sorted(unsearched.map(scopeOf)),
-  };
+/** With other owners or scopes, the same key begins another erasure. */
+function identityOf({ owners, givenScopes, request }: Person, idempotencyKey: string): string {
+  const isSimple = owners.size === 1 && !givenScopes.size;
+  const lists = isSimple ? [] : [sorted([...owners]), sorted([...givenScopes])];
+  return JSON.stringify([idempotencyKey, request.namespace, ...lists]);
 }
 
-class Scopes {
-  constructor(
-    readonly state: State,
-    readonly person: Person,
-  ) {}
+function eraseAll(state: State, person: Person, work: Work): void {
+  const held = heldBy(state, person);
+  refuseErasure(state, person, held);
+  const past = [...state.past.periods, ...state.holdBacks()].filter((each) => person.owns(each));
+  const owners = [...held, ...past].map((each) => each.owner);
+  const usedScopes = new Set(knownNames(state).map(scopeOf));
+  const scopes = [...person.givenScopes].filter((each) => usedScopes.has(each));
+  state.past.mark(owners, scopes, person.request.namespace);
 
-  /** Returns whether a name is in a scope that is given, or that equals an owner. */
-  has(name: string): boolean {
-    if (this.person.scopes.includes(scopeOf(name))) return true;
-    const owners = this.person.owners.filter((each) => !NUMBER.test(each));
-    return this.#isIn(name, [...owners, ...owners.map((each) => each.replace(/^(oid|uuid):/, ""))]);
+  erasePeriods(state, unconfirmed(state, person, held), work);
+  for (const each of held) {
+    const record = state.record(each.name) as NameRecord;
+    work.released.push(each);
+    if (listedRows(record).some((row) => !person.owners.has(row.owner))) work.shared.push(each);
+    state.giveUp(record, each.owner, "", { isOnlyInFeed: true });
   }
+  // Erasing one part of a post's past can cut its earlier names off from it.
+  while (erasePast(state, person, work)) work.hasErased = true;
+}
 
-  /** Returns whether a name is in a scope such as 17, which may be the user's or a project's. */
-  mayHave(name: string): boolean {
-    const idOf = (owner: string) => (NUMBER.test(owner) ? owner : (ROW_ID.exec(owner)?.[1] ?? []));
-    return !this.has(name) && this.#isIn(name, this.person.owners.flatMap(idOf));
+/** Returns each name that the person holds or shares, with that owner. */
+function heldBy(state: State, person: Person): Owned[] {
+  return state.records().flatMap((record) => {
+    const owners = sorted(listedRows(record).map((row) => row.owner));
+    return owners.map((owner) => ({ name: record.name, owner })).filter((it) => person.owns(it));
+  });
+}
+
+/** Erases the past of the owners, and that of the deleted posts. Returns whether it found any. */
+function erasePast(state: State, person: Person, work: Work): boolean {
+  const isErased = (each: Owned) =>
+    person.owns(each) || (person.hasInScope(each.name) && isDeleted(state, each));
+  const periods = state.past.periods.filter(isErased);
+  const holdBacks = state.holdBacks().filter(isErased);
+  erasePeriods(state, periods, work);
+  for (const each of holdBacks) {
+    // In the person's scope, a hold-back keeps no stranger out, and only preserves the title.
+    if (person.owns(each)) state.past.disown(each);
+    else state.past.holdBacks.delete(each.name);
   }
-
-  #isIn(name: string, values: string[]): boolean {
-    const namespace = namespaceOf(name);
-    const policy = this.state.policies.get(namespace);
-    if (!covers(this.person, name) || (policy && !policy.scoped)) return false;
-    const escaped = values.map((each) => each.replace(/[%/]/g, encodeURIComponent));
-    return escaped.some((each) => scopeOf(name) === `${namespace}:${each}/`);
-  }
+  return periods.length + holdBacks.length > 0;
 }
 
-function owns(person: Person, { name, owner }: { name: string; owner: string }): boolean {
-  return covers(person, name) && person.owners.includes(owner);
+function erasePeriods(state: State, periods: Period[], work: Work): void {
+  work.periods.push(...periods.filter((each) => !each.isOnlyInFeed));
+  for (const each of periods) state.past.erase(each);
 }
 
-function covers({ namespace }: Person, name: string): boolean {
-  return ["", namespaceOf(name)].includes(namespace);
-}
-
-function namespaceOf(name: string): string {
-  return name.slice(0, name.indexOf(":"));
-}
-
-/** Returns "post:17/" for post:17/cats, and "" for a name without a slash. */
-function scopeOf(name: string): string {
-  return name.slice(0, name.indexOf("/") + 1);
-}
-
-function sorted(texts: string[]): string[] {
-  return [...new Set(texts)].sort();
+/** Returns the rolled-back claims and ended reservations of other owners for the person's names. */
+function unconfirmed(state: State, person: Person, held: Owned[]): Period[] {
+  const history = state.past.history().filter((each) => person.owns(each));
+  const isUnconfirmed = (each: Period) =>
+    each.endRevision && (each.isRolledBack || each.expireTime);
+  return sorted([...held, ...history].map((each) => each.name)).flatMap((name) => {
+    const ofOthers = state.history(name).filter((each) => !person.owners.has(each.owner));
+    // A reservation that a stranger has got and confirmed is a part of that stranger's past.
+    const staying = ofOthers.filter((each) => !isUnconfirmed(each)).map((it) => it.createRevision);
+    const real = ofOthers.filter((each) => staying.includes(each.createRevision));
+    const spared = [...real, ...state.parties(name)].map((each) => each.owner);
+    return ofOthers.filter(({ owner }) => ![...spared, ...person.request.keep].includes(owner));
+  });
 }

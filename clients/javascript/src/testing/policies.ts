@@ -98,6 +98,12 @@ export function spell(policies: Policies, displayName: string): Spelled {
   return { name, displayName, finding, limit, canOverride: fits };
 }
 
+/** Returns whether a node would hold a name back, and redirect it after a rename. */
+export function holdsBack(policies: Policies, name: string): boolean {
+  const preset = policies.get(name.slice(0, name.indexOf(":")))?.preset;
+  return preset === "username" || preset === "slug";
+}
+
 function details(rule: string, limit: number): Spelled["limit"] {
   return { rule, limit, character: "", allowed: "" };
 }

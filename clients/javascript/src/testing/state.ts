@@ -5,7 +5,8 @@
  */
 
 import type { NameRecord, OpenClaim } from "../api.js";
-import { type Policies, type Spelled, spell } from "./policies.js";
+import { type Ending, type HoldBack, Past, type Period } from "./past.js";
+import { holdsBack, type Policies, type Spelled, spell } from "./policies.js";
 
 /** A document, or a holder without a database. */
 export interface HolderRow {
@@ -21,6 +22,8 @@ interface Mark extends HolderRow {
   /** The spelling that the row takes. Undefined: it gives the name up. */
   takes: string | undefined;
   committed: boolean;
+  /** How the row loses the name, if it gives it up. */
+  ending?: Ending;
 }
 
 interface Holding {
@@ -34,10 +37,7 @@ export class State {
   readonly claims = new Map<string, OpenClaim>();
   /** The requests that were answered, by their idempotency key. */
   readonly answered = new Map<string, { request: string; answer: object }>();
-  /** The records whose owners no longer have the name, oldest first. */
-  past: (NameRecord & { toTime: string; endRevision: string })[] = [];
-  /** The owners and scopes that erasures have found, each with that erasure's namespace. */
-  marks: { subject: string; namespace: string }[] = [];
+  past = new Past();
   readonly #holdings = new Map<string, Holding>();
   /** The row that last gave each name up, with its spelling. */
   readonly #former = new Map<string, Sharer>();
@@ -47,8 +47,7 @@ export class State {
 
   clear(): void {
     for (const each of [this.claims, this.answered, this.#holdings, this.#former]) each.clear();
-    this.past = [];
-    this.marks = [];
+    this.past = new Past();
   }
 
   get revision(): string {
@@ -63,12 +62,38 @@ export class State {
   record(name: string): NameRecord | undefined {
     const record = this.#holdings.get(name)?.record;
     if (!record?.expireTime || Date.parse(record.expireTime) > Date.now()) return record;
-    this.remove(name);
+    this.#free(record);
     return undefined;
   }
 
   records(): NameRecord[] {
     return [...this.#holdings.keys()].sort().flatMap((name) => this.record(name) ?? []);
+  }
+
+  /** Returns the periods of a name, oldest first. If it is held, the last one has no end. */
+  history(name: string): Period[] {
+    const record = this.record(name);
+    const ended = this.past.history().filter((each) => each.name === name);
+    return record ? [...ended, record] : ended;
+  }
+
+  holdBack(name: string): HoldBack | undefined {
+    return this.record(name) ? undefined : this.past.holdBacks.get(name);
+  }
+
+  holdBacks(): HoldBack[] {
+    return [...this.past.holdBacks.keys()].flatMap((name) => this.holdBack(name) ?? []);
+  }
+
+  /** Returns the rows that hold or share a name, and those whose claims have marked it. */
+  parties(name: string): HolderRow[] {
+    const record = this.record(name);
+    return record ? [...listedRows(record), ...this.#holding(name).marks] : [];
+  }
+
+  /** Returns whether a pending name was free before its claims. */
+  isNew(name: string): boolean {
+    return !this.#holding(name).before;
   }
 
   add({ name, displayName }: Spelled, fields: Partial<NameRecord>, ttlMs?: number): NameRecord {
@@ -82,7 +107,6 @@ export class State {
       ...(ttlMs && { expireTime: new Date(now + ttlMs).toISOString() }),
       ...fields,
     };
-    this.#end(name);
     this.#holdings.set(name, { record, marks: [] });
     return record;
   }
@@ -91,30 +115,34 @@ export class State {
   put(changed: NameRecord): NameRecord {
     const record = { ...changed, modRevision: String(++this.#revision) };
     const holding = this.#holding(record.name);
-    if (holding.record.owner !== record.owner) this.#end(record.name);
+    const { owner } = record;
+    if (holding.record.owner !== owner) this.#end(holding.record, { handedTo: owner });
     holding.record = record;
     return record;
   }
 
-  remove(name: string): void {
-    this.#end(name);
-    this.#holdings.delete(name);
+  #free(record: NameRecord, ending: Ending = {}): void {
+    const period = this.#end(record, ending);
+    this.#holdings.delete(record.name);
+    if (holdsBack(this.policies, record.name)) this.past.holdBack(period);
   }
 
-  /** Adds the present holder of a name to the past, if it has one. */
-  #end(name: string): void {
-    const record = this.#holdings.get(name)?.record;
+  /** Adds the period of a record's owner to the past. */
+  #end(record: NameRecord, ending: Ending): Period {
     const toTime = new Date().toISOString();
-    if (record) this.past.push({ ...record, toTime, endRevision: String(++this.#revision) });
+    const period = { ...record, ...ending, toTime, endRevision: String(++this.#revision) };
+    this.past.periods.push(period);
+    return period;
   }
 
   /** Takes a name from an owner's row in one database, or in all. It passes to the next row. */
-  giveUp(record: NameRecord, owner: string, database = ""): void {
+  giveUp(record: NameRecord, owner: string, database = "", ending: Ending = {}): void {
     const isGone = (row: HolderRow) =>
       row.owner === owner && (!database || ["", database].includes(row.database));
     this.#leaveTo(
       record,
       listedRows(record).filter((row) => !isGone(row)),
+      ending,
     );
   }
 
@@ -141,6 +169,7 @@ export class State {
     row: HolderRow,
     taken: Spelled | undefined,
     old: string,
+    { skipHoldBack = false, skipRedirect = false } = {},
   ): NameRecord | undefined {
     const name = taken?.name ?? "";
     const oldName = this.#mayGiveUp(old, row.owner) ? old : "";
@@ -153,7 +182,8 @@ export class State {
       const holding = this.#mark(name, { ...mark, takes: taken.displayName });
       granted = held(holding.record, row.owner, taken.displayName, possibleRows(holding));
     }
-    if (oldName && oldName !== name) this.#mark(oldName, mark);
+    const ending = { renamedTo: skipRedirect ? undefined : name, skipsHoldBack: skipHoldBack };
+    if (oldName && oldName !== name) this.#mark(oldName, { ...mark, ending });
     if (name || oldName) {
       const createTime = new Date().toISOString();
       this.claims.set(claimId, { claimId, ...row, name, oldName, createTime });
@@ -188,19 +218,25 @@ export class State {
       this.#leaveTo(
         settled,
         rows.map((row) => ({ ...row, displayName: spelling(row) })),
+        { skipsHoldBack: marks.at(-1)?.ending?.skipsHoldBack },
       );
     } else if (rows.length) {
       this.put(held(settled, last?.owner ?? record.owner, last?.takes ?? record.displayName, rows));
     } else {
-      this.#leaveTo(record, []);
+      this.#leaveTo(record, [], endingOf(record, marks));
     }
   }
 
-  #leaveTo(record: NameRecord, rows: Sharer[]): void {
+  #leaveTo(record: NameRecord, rows: Sharer[], ending: Ending): void {
     const [first] = rows;
+    for (const row of record.sharedWith) {
+      // A node notes in the feed that a row has stopped sharing a name.
+      const hasLeft = row.database && !rows.some((each) => each.owner === row.owner);
+      if (hasLeft) this.past.periods.push({ ...record, ...row, isOnlyInFeed: true });
+    }
     if (!first) {
       this.#former.set(record.name, record);
-      this.remove(record.name);
+      this.#free(record, ending);
       return;
     }
     const { owner, displayName } = first;
@@ -210,6 +246,7 @@ export class State {
       this.put(next);
     } else {
       const { database, movingFrom } = next;
+      this.#end(record, ending);
       this.add(record, { owner, displayName, database, movingFrom, adopted: true, sharedWith });
     }
   }
@@ -240,6 +277,13 @@ export function listedRows(record: NameRecord): Sharer[] {
   const { owner, displayName, database, movingFrom, sharedWith } = record;
   const databases = movingFrom ? [movingFrom, database] : [database];
   return [...databases.map((each) => ({ owner, displayName, database: each })), ...sharedWith];
+}
+
+/** Returns how a name that no row has any more was lost. `marks` are its committed marks. */
+function endingOf(record: NameRecord, marks: Mark[]): Ending {
+  const last = marks.at(-1);
+  if (!last) return { isRolledBack: true };
+  return { ...last.ending, ...(last.owner !== record.owner && { renamedTo: undefined }) };
 }
 
 /** Returns the rows that may have a name, however its open claims end. Oldest first. */
