@@ -29,7 +29,7 @@ def for_callers() -> Iterator[None]:
 
 
 class TransactionView:
-    """Implements `StateView`. Reading it blocks; entering and leaving it does not.
+    """Implements `StateView` and `RemoteView`. Reading it blocks; entering and leaving do not.
 
     The transaction begins with the first read, and keeps a connection until the end.
     """
@@ -72,6 +72,11 @@ class TransactionView:
             start = rows[-1][0] + b"\0"
             fitting = limit * _BYTES_MAX // sum(len(key) + len(value) for key, value in rows)
             limit = max(1, min(limit * _ROWS_GROWTH, _ROWS_MAX, fitting))
+
+    def first_rows(self, prefixes: Sequence[bytes], count: int) -> list[list[Row]]:
+        """See `RemoteView.first_rows`."""
+        with for_callers():
+            return self._state.tables.first_rows(self._begin()[0], prefixes, count)
 
     def _begin(self) -> tuple[PostgresConnection, StateMeta]:
         if self._connection is None:

@@ -322,16 +322,23 @@ class _Finder:
         self.report = pb.EraseResponse()
 
     def proposals(self, view: StateView) -> Iterator[_Proposal]:
-        """Yields each proposal. It has no steps if a part of the search has found none."""
+        """Yields each proposal, and one without steps wherever the search pauses.
+
+        The keys of an owner are spread over the whole state. They wait for each other, so that 100
+        owners need about 100 steps, and not one step for each key.
+        """
         self._applied_index = view.meta.applied_index
         scopes = ErasedScopes(view, self.person, self._proposer.format)
         used_scopes = [each for each in self.person.given_scopes if not scopes.is_empty(each)]
+        waiting: list[Found] = []
         for part in batched(self._search(view, scopes), _RESULTS_AT_ONCE, strict=False):
-            found = [each for each in part if each is not None]
-            if not found:
+            waiting += filter(None, part)
+            if len(waiting) < _RESULTS_AT_ONCE:
                 yield _Proposal()
-            for some in batched(found, ERASED_ROWS_MAX, strict=False):  # each has one key
-                yield self._proposal(some, used_scopes, scopes.format)
+            else:
+                yield from self._proposals_for(waiting, used_scopes, scopes.format)
+                waiting = []
+        yield from self._proposals_for(waiting, used_scopes, scopes.format)
 
     def last_proposals(self) -> Iterator[_Proposal]:
         """Yields the last steps, after a view that has led to no other step.
@@ -350,6 +357,18 @@ class _Finder:
         """Returns the command that marks an owner or a scope as found in the latest view."""
         last_step = self.person.last_steps[self.person.first_owner]
         return mark_of(subject, last_step, self._applied_index)
+
+    def _proposals_for(
+        self, found: Iterable[Found], used_scopes: Sequence[str], format_: int
+    ) -> Iterator[_Proposal]:
+        """Yields proposals of up to 64 keys each.
+
+        The whole steps come first, and keep their order: only the owners' own keys lead to the
+        unconfirmed holdings of their names.
+        """
+        ordered = sorted(found, key=lambda each: each.owner if isinstance(each.work, bytes) else "")
+        for some in batched(ordered, ERASED_ROWS_MAX, strict=False):  # each has one key
+            yield self._proposal(some, used_scopes, format_)
 
     def _proposal(
         self, found: Iterable[Found], used_scopes: Iterable[str], format_: int
@@ -374,7 +393,6 @@ class _Finder:
             if format_ >= 2:
                 step = ExactErase(**asdict(step), row_is_gone=self.person.row_is_gone)
             steps.append(step)
-        # The owners' own steps come last, because only their data leads to unconfirmed holdings.
         subjects = _subjects(found_owners, used_scopes)
         return _Proposal([*for_other_owners, *steps], subjects, frozenset(shared_keys))
 

@@ -4,12 +4,12 @@ Each function also yields None now and then, which gives its caller a chance to 
 """
 
 import re
-from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from itertools import batched, chain, repeat
+from itertools import batched, chain, islice, repeat
 
 from namestore.server.core.queries import View
+from namestore.server.storage.interfaces import RemoteView
 
 type Row = tuple[bytes, bytes]
 
@@ -19,8 +19,7 @@ ROWS_AT_ONCE = 16
 _BYTES_PER_PAUSE = 4096
 # Up to this many texts of one shape are searched one by one, which is then faster than a pattern.
 _FEW_TEXTS = 4
-# Stepping over this many rows costs less than beginning a new scan.
-_SKIPPED_ROWS_MAX = 8
+_PREFIXES_AT_ONCE = 128
 
 
 class Texts:
@@ -84,32 +83,34 @@ def containing(texts: Texts, rows: Iterable[Row]) -> Iterator[Row | None]:
 
 
 def with_prefixes(view: View, prefixes: Iterable[bytes]) -> Iterator[Row | None]:
-    """Yields the rows whose keys begin with one of the prefixes, in order.
+    """Yields the rows whose keys begin with one of the prefixes, in order."""
+    for prefix, rows in _first_rows(view, prefixes, ROWS_AT_ONCE):
+        yield from rows
+        if len(rows) == ROWS_AT_ONCE:
+            yield from view.scan(rows[-1][0] + b"\0", prefix)
+        yield None
 
-    No prefix may begin with another. On PostgreSQL, each scan is a statement. So one scan serves
-    all prefixes that have few rows between them, as most scopes do in a namespace without scopes.
-    """
-    wanted = sorted(set(prefixes))
-    shared_start = _common_start(wanted)
-    next_place = 0
-    while next_place < len(wanted):
-        skipped = 0
-        for key, value in view.scan(wanted[next_place], shared_start):
-            next_place = bisect_right(wanted, key)
-            if key.startswith(wanted[next_place - 1]):
-                yield key, value
-                continue
-            yield None
-            skipped += 1
-            if skipped == _SKIPPED_ROWS_MAX or next_place == len(wanted):
-                break
+
+def used_prefixes(view: View, prefixes: Iterable[bytes]) -> Iterator[bytes | None]:
+    """Yields those of the prefixes with which a key begins, and None for each other one."""
+    for prefix, rows in _first_rows(view, prefixes, 1):
+        yield prefix if rows else None
+
+
+def _first_rows(
+    view: View, prefixes: Iterable[bytes], count: int
+) -> Iterator[tuple[bytes, list[Row]]]:
+    """Yields each prefix in order, with its first rows."""
+    for some in batched(sorted(set(prefixes)), _PREFIXES_AT_ONCE, strict=False):
+        if isinstance(view, RemoteView):
+            yield from zip(some, view.first_rows(some, count), strict=True)
         else:
-            return
+            yield from ((prefix, list(islice(view.scan(prefix, prefix), count))) for prefix in some)
 
 
 def _common_start(texts: list[bytes]) -> bytes:
     """Returns the bytes with which all texts begin."""
-    first, last = min(texts, default=b""), max(texts, default=b"")
+    first, last = min(texts), max(texts)
     while not last.startswith(first):
         first = first[:-1]
     return first

@@ -32,7 +32,7 @@ from namestore.server.core.values import (
 from namestore.server.service.erasure.histories import OwnedName
 from namestore.server.service.erasure.person import ErasedPerson
 from namestore.server.service.erasure.posts import Post, ScopedPosts
-from namestore.server.service.erasure.rows import with_prefixes
+from namestore.server.service.erasure.rows import used_prefixes, with_prefixes
 from namestore.server.service.erasure.steps import steps_for_names
 
 # The kinds of keys whose first byte is followed by a name.
@@ -151,17 +151,19 @@ class ErasedScopes:
         """
         if not self._person.possible_scopes:
             return
+        starts = []
         for kind in _KINDS_BY_NAME:
             for namespace in _namespaces(self._view, kind):
                 yield None
-                prefixes = (f"{namespace}:{scope}" for scope in self._person.possible_scopes)
-                left_out = [
-                    kind + prefix.encode()
-                    for prefix in prefixes
-                    if self.may_cover(prefix) and self.author_of(prefix) is None
-                ]
-                for row in with_prefixes(self._view, left_out):
-                    yield row[0][1 : row[0].index(b"/") + 1].decode() if row else None
+                if not self._is_scoped(namespace):
+                    continue
+                for scope in self._person.possible_scopes:
+                    prefix = f"{namespace}:{scope}"
+                    if self.may_cover(prefix) and self.author_of(prefix) is None:
+                        starts.append(kind + prefix.encode())
+                    yield None
+        for start in used_prefixes(self._view, starts):
+            yield start[1:].decode() if start else None
 
     def _other_ends(self, key: bytes, value: bytes) -> Iterator[tuple[str, str | None]]:
         """Yields the name at the other end of each rename in a key, with its owner.

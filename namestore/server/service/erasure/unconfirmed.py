@@ -54,7 +54,6 @@ def unconfirmed_steps(
 
     wanted = {(name_of_holding(key), holding.owner) for key, holding in holdings.items()}
     texts = Texts(name.encode() for name, _ in wanted)
-    steps: list[tuple[str, Erase]] = []
     for row in containing(texts, _rows_with_past(view, holdings)):
         yield None
         if row is None:
@@ -64,11 +63,8 @@ def unconfirmed_steps(
             by_erased_owner[erased_owner_of[name]].add((name, owner))
         for erased_owner, names in by_erased_owner.items():
             last_step = person.last_steps[erased_owner]
-            for_row = steps_for_names(last_step, row, names, format_, ends_hold_backs=False)
-            steps += ((erased_owner, step) for step in for_row)
-    # A step also erases Alice's own events in its chunk, which may lead to further steps. So they
-    # are yielded without a pause, and up to 64 of them share one proposal.
-    yield from steps
+            steps = steps_for_names(last_step, row, names, format_, ends_hold_backs=False)
+            yield from ((erased_owner, step) for step in steps)
 
 
 def _unconfirmed(
