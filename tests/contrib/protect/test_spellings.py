@@ -10,7 +10,7 @@ import pytest
 
 from namestore import NameStore
 from tests.support.eventually import eventually
-from tests.support.protected import TAKEN, Site, held, outcome, table_name
+from tests.support.protected import TAKEN, Site, held, outcome, refusal, table_name
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -81,6 +81,8 @@ def test_a_scope_can_refer_to_its_own_table(names: NameStore, eu: Site) -> None:
     eu.protect(f"{t}.name", "--scope-column", "parent")
     eu.run(f"INSERT INTO {t} VALUES (1, NULL, 'docs'), (2, 1, 'faq')")
     assert held(names, t).keys() == {"%/docs", f"{eu.name}.{t}.1/faq"}
+    # As with an index, the error shows the row's own values.
+    assert "=(1, faq)" in refusal(eu.app, f"INSERT INTO {t} VALUES (3, 1, 'faq')").message_detail
 
 
 @pytest.mark.parametrize("author", ("int", "int REFERENCES {u}"))
