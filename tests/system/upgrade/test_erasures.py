@@ -52,6 +52,9 @@ def erase_accounts(cluster, node_id):
     with cluster.connect(node_id, timeout=SERVE_SECONDS) as names:
         for number in range(10):
             owner = f"secret-{node_id}-{number}"
+            if node_id == "n1":  # only a new node finds this, but all nodes apply its steps
+                names.claims.claim(f"try-{number}", "eu", "failed", names=[f"user:{owner}"])
+                names.claims.settle("eu", rolled_back=[f"try-{number}"])
             names.register(f"user:{owner}", owner)
             names.register(f"post:{owner}/title", "post")
             names.release(f"post:{owner}/title", "post")

@@ -65,6 +65,7 @@ class ErasedPerson:
         named_owners: The erased owners, and those that are kept.
         own_scopes: The scopes that equal an owner, such as "a1/", each with that owner.
         possible_scopes: Scopes such as "17/", which may be that of the user 17 or of a project.
+        folded_scopes: The own scopes in lower case, if they differ, such as "ann/" for Ann.
         texts: Each row that matters to the erasure contains one of these, in its key or its value.
     """
 
@@ -94,9 +95,11 @@ class ErasedPerson:
         self.own_scopes = {scope: owner for owner in owners for scope in _own_scopes(owner)}
         row_ids = filter(None, map(local_id, owners))
         self.possible_scopes = {f"{scope_text(row_id)}/" for row_id in row_ids}
+        self.folded_scopes = {scope.lower() for scope in self.own_scopes} - self.own_scopes.keys()
+        all_scopes = (*self.own_scopes, *self.possible_scopes, *self.folded_scopes)
         texts = [
             *map(encode, owners),
-            *(f":{scope}".encode() for scope in (*self.own_scopes, *self.possible_scopes)),
+            *(f":{scope}".encode() for scope in all_scopes),
             *(scope.encode() for scope in scopes),
         ]
         self.texts = Texts(texts)

@@ -11,14 +11,16 @@ only keep strangers out, and a stranger writes no posts in Alice's scope.
 
 If Alice is the owner eu.users.17, the scope 17 is only *possible*: it may be that of a project. Its
 deleted posts are not erased, but they make the erasure incomplete, unless the caller *keeps* it.
+The same goes for the scope ann of the owner Ann, where a policy puts whole names into lower case.
 
 Invariants: these steps release no held name. A name outside the scopes loses only its links to the
 erased posts. A post that still exists keeps its past; see `posts`.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Set
 
+from namestore.policy import Profile
 from namestore.server.core import keys
 from namestore.server.core.commands import Erase
 from namestore.server.core.erasure import renames_in
@@ -52,7 +54,7 @@ class ErasedScopes:
         self._view = view
         self._person = person
         self.format = format_
-        self._has_scopes: dict[str, bool] = {}
+        self._possible: dict[str, Set[str]] = {}
         self._posts = ScopedPosts(view)
         # The names of deleted posts in a history or the feed, or in a possible scope's hold-backs.
         self._shown: set[OwnedName] = set()
@@ -68,7 +70,7 @@ class ErasedScopes:
         """Whether a name is in one of the scopes, or in a possible one that is not kept."""
         namespace, scope = _namespace_and_scope(name)
         is_kept = f"{namespace}:{scope}" in self._person.kept_scopes
-        if scope in self._person.possible_scopes and not is_kept and self._is_scoped(namespace):
+        if scope and not is_kept and scope in self._possible_in(namespace):
             return True
         return self.author_of(name) is not None
 
@@ -149,15 +151,13 @@ class ErasedScopes:
 
         They may repeat. It leaves out those that are kept, and yields None now and then.
         """
-        if not self._person.possible_scopes:
+        if not (self._person.possible_scopes or self._person.folded_scopes):
             return
         starts = []
         for kind in _KINDS_BY_NAME:
             for namespace in _namespaces(self._view, kind):
                 yield None
-                if not self._is_scoped(namespace):
-                    continue
-                for scope in self._person.possible_scopes:
+                for scope in self._possible_in(namespace):
                     prefix = f"{namespace}:{scope}"
                     if self.may_cover(prefix) and self.author_of(prefix) is None:
                         starts.append(kind + prefix.encode())
@@ -179,20 +179,20 @@ class ErasedScopes:
             for _, name, owner in renames_in(decode_chunk(value)):
                 yield name, owner
 
-    def _is_scoped(self, namespace: str) -> bool:
-        """Whether the erasure covers a namespace, and a number in it can be a scope.
-
-        Under a policy without `scoped`, 2024/report is only a path. Without any policy, fields can
-        still have a scope. The person's own owner before a slash counts under every policy.
-        """
+    def _possible_in(self, namespace: str) -> Set[str]:
+        """Returns the scopes of a namespace that may be the person's, or someone else's."""
         if not self._person.covers(namespace):
-            return False
-        if namespace not in self._has_scopes:
+            return set()
+        if namespace not in self._possible:
             policies = namespace_state(self._view, namespace)
-            self._has_scopes[namespace] = (
-                not policies.version or decode_policy(policies.policy).scoped
-            )
-        return self._has_scopes[namespace]
+            policy = decode_policy(policies.policy) if policies.version else None
+            if policy is None or policy.scoped:  # without any policy, fields can still have a scope
+                self._possible[namespace] = self._person.possible_scopes
+            elif policy.profile is Profile.EXACT:  # 2024/report is only a path
+                self._possible[namespace] = set()
+            else:  # the policy has stored Ann/cats as ann/cats
+                self._possible[namespace] = self._person.folded_scopes
+        return self._possible[namespace]
 
 
 def _namespace_and_scope(name: str) -> tuple[str, str]:
