@@ -83,8 +83,8 @@ def refuse_name_of_row(person: ErasedPerson, record: Record, owner: str) -> None
     for row in record.rows_of(owner):
         if row.database:
             raise BelongsToRow(
-                f"the owner {shown(owner)} has {_shown_name(person, record.name)} in a row of "
-                f"{row.database}. If that owner is someone else, leave it out. Otherwise delete "
+                f"a row in {row.database} has {_shown_name(person, record.name)} for the owner "
+                f"{shown(owner)}. If that owner is someone else, leave it out. Otherwise delete "
                 "the row first, through your application or in a protected table. If the rows of "
                 "all given owners no longer exist, erase with --row-is-gone (row_is_gone). If the "
                 "database no longer uses the registry, run: namestore-cli databases detach "
