@@ -12,6 +12,7 @@ import threading
 import time
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
+from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,7 @@ from benchmarks.names import NAMESPACE, POST_NAMESPACE
 from benchmarks.processes import BenchmarkError, as_user, run
 from benchmarks.systems.etcd import EtcdApi, pb, program
 from namestore import slugify
-from namestore.api.limits import PAGE_SIZE_MAX
+from namestore.api.limits import BATCH_REQUESTS_MAX, PAGE_SIZE_MAX
 from namestore.client.batches import batches
 
 _PREFIX, _END = f"{NAMESPACE}:".encode(), f"{NAMESPACE};".encode()
@@ -206,11 +207,13 @@ class RowsWithEtcd(Interface):
         removed: Sequence[str],
         added: Sequence[str],
     ) -> float:
-        """Returns the seconds that it takes. Only writes of a single row remove a name."""
+        """Returns the seconds that it takes."""
+        # A rename takes two of the operations that a transaction can have.
+        size = BATCH_REQUESTS_MAX // 2 if removed and added else BATCH_REQUESTS_MAX
         began = time.perf_counter()
-        for batch in list(batches(added)) or [[]]:
-            if not transaction(removed, batch):
-                raise BenchmarkError(f"etcd has refused {[*removed, *batch]!r:.200}")
+        for old, new in zip_longest(batches(removed, size), batches(added, size), fillvalue=()):
+            if not transaction(old, new):
+                raise BenchmarkError(f"etcd has refused {[*old, *new]!r:.200}")
         return time.perf_counter() - began
 
     def close(self) -> None:
