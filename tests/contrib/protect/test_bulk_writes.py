@@ -17,6 +17,7 @@ from namestore.contrib.protect.calls import Call, QueuedChange
 from namestore.contrib.protect.schema import VERSION, Settings
 from namestore.contrib.protect.settler import AgentConnection, Settler
 from namestore.testing import MemoryStore, registry
+from tests.contrib.protect.test_settling import sweep_and_settle
 from tests.support.eventually import eventually
 from tests.support.late_settles import late_settles
 from tests.support.protected import (
@@ -30,7 +31,7 @@ from tests.support.protected import (
 )
 
 SETTINGS = Settings(VERSION, "eu", "0" * 12, False, [], "", "db/server")
-CLAIMS = "namestore_data.namestore_claims"
+CLAIMS, CHANGES = "namestore_data.namestore_claims", "namestore_data.changes"
 _ids = count()
 
 
@@ -149,35 +150,36 @@ def test_rows_keep_names_from_before_the_policy_when_they_change_their_partition
 
 @pytest.fixture
 def in_use(new_site: Callable[..., Site]) -> Site:
-    """A database without an agent, whose table of claims has a page, but no living row."""
+    """A database without an agent, whose claims and changes have a page, but no living row."""
     site = new_site()
     site.start_agents()
     new_table(site)
     site.agents[0].kill()
-    site.root.execute(f"ALTER TABLE {CLAIMS} SET (autovacuum_enabled = off)")
-    site.root.execute(f"BEGIN; INSERT INTO {CLAIMS} VALUES (''); ROLLBACK; ANALYZE {CLAIMS}")
+    for table, row in ((CLAIMS, "''"), (CHANGES, "'1', 1")):
+        site.root.execute(f"ALTER TABLE {table} SET (autovacuum_enabled = off)")
+        site.root.execute(f"BEGIN; INSERT INTO {table} VALUES ({row}); ROLLBACK; ANALYZE {table}")
     return site
 
 
 @pytest.mark.slow
 @pytest.mark.full
-async def test_settling_a_load_reads_only_its_ids_although_the_statistics_say_empty(
+async def test_the_agent_reads_only_what_it_deletes_although_the_statistics_say_empty(
     namestore: MemoryStore, in_use: Site
 ) -> None:
     ids = [f"{SETTINGS.identity}.1.{n:032}" for n in range(2 * BATCH_REQUESTS_MAX)]
     in_use.root.execute(f"INSERT INTO {CLAIMS} SELECT unnest(%s::text[])", [ids])
+    in_use.root.execute(f"INSERT INTO {CHANGES} SELECT '2', generate_series(1, {len(ids)})")
 
     database = AgentConnection(in_use.url)
-    settler = Settler(namestore.aio, database, sweep_seconds=30)
-    async with database.transaction():
-        settler.notice_server()
-    settler.watch(settler.server, ids, have_ended=True)
-    await settler.settle()
+    await sweep_and_settle(Settler(namestore.aio, database, sweep_seconds=30))
     await database.close()  # the session now reports what it has read
 
-    query = (
-        "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables "
-        f"WHERE relid = '{CLAIMS}'::regclass AND n_tup_del = {len(ids)}"
-    )
-    (read,) = eventually(lambda: in_use.root.execute(query).fetchone(), "all ids are deleted")
-    assert read <= 2 * len(ids)  # once to look for an id, and once to delete it
+    def rows_read(table: str) -> int:
+        query = (
+            "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables "
+            f"WHERE relid = '{table}'::regclass AND n_tup_del = {len(ids)}"
+        )
+        return eventually(lambda: in_use.root.execute(query).fetchone(), "all rows are deleted")[0]
+
+    assert rows_read(CLAIMS) <= 3 * len(ids)  # to list an id, to lock it, and to delete it
+    assert rows_read(CHANGES) <= len(ids)
