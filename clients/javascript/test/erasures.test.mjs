@@ -171,3 +171,12 @@ test("random erasures get the same answers from both", async () => {
   }
   assert.deepEqual(verdicts, new Set(VERDICTS), "the rounds must reach each kind of verdict");
 });
+
+test("an owner's scope that a policy has put into lower case is only reported", async () => {
+  const round = new Round(-1);
+  const name = "path:Carl/cats";
+  await round.both("adopt", [[{ name, owner: "carls-post" }], { database: round.database }]);
+  await round.both("release", [name, { owner: "carls-post", rowIsGone: true }]);
+  const answer = await round.both("erase", [["Carl"], { ifExists: true }], comparable);
+  assert.deepEqual(answer.obstacles, ["UNSEARCHED_SCOPE"]);
+});

@@ -32,6 +32,8 @@ export class Person {
   readonly #ownScopes: ReadonlySet<string>;
   /** Scopes such as "17/", which may be that of the user 17 or of a project. */
   readonly #possibleScopes: ReadonlySet<string>;
+  /** The own scopes in lower case, such as "ann/" for Ann. */
+  readonly #foldedScopes: ReadonlySet<string>;
 
   constructor(
     readonly request: EraseRequest,
@@ -44,6 +46,7 @@ export class Person {
     this.#keptScopes = new Set(normalized(request.keep));
     this.#ownScopes = asScopes(words.flatMap((each) => [each, each.replace(TYPE_OF_KEY, "")]));
     this.#possibleScopes = asScopes(request.owners.map(localId));
+    this.#foldedScopes = new Set([...this.#ownScopes].map((each) => each.toLowerCase()));
   }
 
   /** Returns whether this is one of the owners, and the name is in the erasure's namespace. */
@@ -59,11 +62,11 @@ export class Person {
 
   /** Returns whether a name is in a possible scope that is neither searched nor kept. */
   mayHaveInScope(name: string): boolean {
-    // Under a policy without `scoped`, 2024/report is only a path.
+    if (!this.#covers(name) || this.hasInScope(name) || this.keeps(name)) return false;
+    // Under a policy without `scoped`, 2024/report is only a path, and Ann/cats is ann/cats.
     const policy = this.policies.get(namespaceOf(name));
-    if (!this.#covers(name) || (policy && !policy.scoped)) return false;
-    const isDecided = this.hasInScope(name) || this.keeps(name);
-    return !isDecided && this.#possibleScopes.has(localScopeOf(name));
+    const possible = policy && !policy.scoped ? this.#foldedScopes : this.#possibleScopes;
+    return possible.has(localScopeOf(name));
   }
 
   /** Returns whether a name is in a scope that is kept. */
