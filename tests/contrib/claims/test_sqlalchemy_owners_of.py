@@ -183,9 +183,8 @@ def test_the_database_decides_about_a_key_without_ondelete(
             reference = "REFERENCES" if is_sqlite else ", FOREIGN KEY (parent_id) REFERENCES"
             columns = "id int PRIMARY KEY, uid varchar(10), slug varchar(30), parent_id int"
             run(f"CREATE TABLE {table} ({columns} {reference} {key})")
-            rows = [(1, table, "a", 1), (2, "other", "b", 2)]
-            names_of_columns = map(sa.column, ("id", "uid", "slug", "parent_id"))
-            connection.execute(sa.table(table, *names_of_columns).insert().values(rows))
+            # Another module's model with the same table name would refuse a statement of Core.
+            run(f"INSERT INTO {table} VALUES (1, '{table}', 'a', 1), (2, 'other', 'b', 2)")  # noqa: S608
 
     with Session(engine) as session:
         author = session.get_one(Author, 1)

@@ -69,7 +69,7 @@ function refuseNameOfRow(state: State, { name, owner }: Owned): void {
   const row = rows.find((each) => each.owner === owner && each.database);
   if (!row) return;
   const detail =
-    `the owner ${owner} has the name ${name} in a row of ${row.database}. If that owner is ` +
+    `a row in ${row.database} has the name ${name} for the owner ${owner}. If that owner is ` +
     "someone else, leave it out. Otherwise delete the row first. If the rows of all given owners " +
     "no longer exist, erase with rowIsGone";
   throw new FailedCall(409, "BELONGS_TO_ROW", detail);
