@@ -142,32 +142,32 @@ def test_the_database_decides_about_a_key_without_ondelete(
         columns = {"parent_id": mapped_column(sa.Integer, *key), "slug": slug}
         return type(table, (Named, Models), {"__tablename__": table, **columns})
 
-    stories = child("stories", sa.ForeignKey("authors.id"))
+    tales = child("tales", sa.ForeignKey("authors.id"))
     notes = child("notes", sa.ForeignKey("authors.id"))
-    drafts = child("drafts")
-    replies = child("replies", sa.ForeignKey("stories.id"))
+    cards = child("cards")
+    replies = child("replies", sa.ForeignKey("tales.id"))
     reviews = child("reviews", sa.ForeignKey("authors.id"))
-    pages = child("pages", sa.ForeignKey("authors.id"))
-    stories.replies = relationship(replies)
+    memos = child("memos", sa.ForeignKey("authors.id"))
+    tales.replies = relationship(replies)
 
     class Author(Models):
         __tablename__ = "authors"
         id = mapped_column(sa.Integer, primary_key=True)
 
-    Author.stories = relationship(stories, cascade="all, delete", passive_deletes=True)
+    Author.tales = relationship(tales, cascade="all, delete", passive_deletes=True)
     Author.notes = relationship(notes, passive_deletes="all")
-    join = Author.id == foreign(drafts.parent_id)
-    Author.drafts = relationship(drafts, primaryjoin=join, passive_deletes=True)
+    join = Author.id == foreign(cards.parent_id)
+    Author.cards = relationship(cards, primaryjoin=join, passive_deletes=True)
     Author.reviews = relationship(reviews, passive_deletes=True)  # the database detaches them
-    Author.pages = relationship(pages)  # the flush detaches them
+    Author.memos = relationship(memos)  # the flush detaches them
 
     keys = {
-        "stories": "authors (id) ON DELETE CASCADE",
+        "tales": "authors (id) ON DELETE CASCADE",
         "notes": "authors (id) ON DELETE CASCADE",
-        "drafts": "authors (id) ON DELETE CASCADE",
-        "replies": "stories (id) ON DELETE CASCADE",
+        "cards": "authors (id) ON DELETE CASCADE",
+        "replies": "tales (id) ON DELETE CASCADE",
         "reviews": "authors (id) ON DELETE SET NULL",
-        "pages": "authors (id) ON DELETE CASCADE",
+        "memos": "authors (id) ON DELETE CASCADE",
     }
     engine = sa.create_engine(database_url, poolclass=sa.NullPool)
     attach(engine, names, database="eu")
@@ -183,7 +183,6 @@ def test_the_database_decides_about_a_key_without_ondelete(
             reference = "REFERENCES" if is_sqlite else ", FOREIGN KEY (parent_id) REFERENCES"
             columns = "id int PRIMARY KEY, uid varchar(10), slug varchar(30), parent_id int"
             run(f"CREATE TABLE {table} ({columns} {reference} {key})")
-            # Another module's model with the same table name would refuse a statement of Core.
             run(f"INSERT INTO {table} VALUES (1, '{table}', 'a', 1), (2, 'other', 'b', 2)")  # noqa: S608
 
     with Session(engine) as session:
@@ -193,7 +192,7 @@ def test_the_database_decides_about_a_key_without_ondelete(
         session.flush()
         first_row = sa.select(sa.func.min(sa.column("id")))
         gone = [each for each in keys if session.scalar(first_row.select_from(sa.table(each))) > 1]
-    assert sorted(listed) == sorted(gone) == ["drafts", "notes", "replies", "stories"]
+    assert sorted(listed) == sorted(gone) == ["cards", "notes", "replies", "tales"]
 
 
 def test_a_deleted_row_is_refused(session: Session) -> None:
