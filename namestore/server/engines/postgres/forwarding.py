@@ -239,7 +239,8 @@ class Forwarding:
                     continue
                 if self._greetings < _GREETINGS_MAX:
                     self._greetings += 1
-                    guests.create_task(self._serve(accepted))
+                    # A task that is cancelled before its start would leave the socket open.
+                    guests.create_task(self._serve(accepted), eager_start=True)
                 else:
                     accepted.close()
                 await asyncio.sleep(0)
